@@ -160,6 +160,8 @@ settings! {
     // The process.
     /// Worker threads; 0 is three for every four cores.
     io_threads: u32 = "io-threads", "0" => row(Int(0, 128)).at_start();
+    /// Serve clients through `io_uring`, which saves system calls. `auto`: where the kernel allows it.
+    io_uring: &'static str = "io-uring", "auto" => row(Choice(&["auto", "yes", "no"])).at_start();
     /// Whether I/O threads read too; ours always do.
     io_threads_do_reads: bool = "io-threads-do-reads", "yes" => row(Bool).at_start().stored();
     /// Keep I/O threads at work when there is little to do.

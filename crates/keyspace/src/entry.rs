@@ -103,9 +103,9 @@ const _: () = assert!(
         && align_of::<List>() <= ALIGN
 );
 
-/// Rounds up to the allocator's class: steps of 8 up to 64, then four for each doubling.
+/// Rounds up to the allocator's class: steps of 8 up to 128, then four for each doubling.
 pub(crate) const fn round_up(bytes: usize) -> usize {
-    let step = if bytes <= 64 { 8 } else { 1 << ((bytes - 1).ilog2() - 2) };
+    let step = if bytes <= 128 { 8 } else { 1 << ((bytes - 1).ilog2() - 2) };
     bytes.div_ceil(step) * step
 }
 

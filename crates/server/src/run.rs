@@ -175,11 +175,7 @@ fn start_workers(
     }
     let applier = inboxes.pop().expect("there is at least the applier");
     node.set_workers(inboxes, applier);
-    receivers
-        .into_iter()
-        .enumerate()
-        .map(|(index, receiver)| worker::start(node, index, receiver))
-        .collect()
+    worker::start_all(node, receivers)
 }
 
 /// What follows the loading.

@@ -211,7 +211,10 @@ const SERVER: &[Field] = &[
     ("os", |_| operating_system()),
     ("arch_bits", |_| usize::BITS.to_string()),
     ("monotonic_clock", |_| "POSIX clock_gettime".to_owned()),
-    ("multiplexing_api", |_| "epoll".to_owned()),
+    ("multiplexing_api", |seen| {
+        if seen.node.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
+            .to_owned()
+    }),
     ("atomicvar_api", |_| "c11-builtin".to_owned()),
     ("gcc_version", |_| "0.0.0".to_owned()),
     ("process_id", |_| std::process::id().to_string()),

@@ -11,17 +11,19 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use slotward_resp::{CommandDecoder, Span};
+use slotward_uring::Ring;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::execution::admission::Admission;
 use crate::execution::batch::{Batch, Left};
 use crate::execution::blocking::{self, Answer};
-use crate::execution::conn::{Conn, DetachedConnection, End};
+use crate::execution::conn::{Conn, DetachedConnection, End, Takeover};
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer;
 use crate::execution::prepare::Prepared;
 use crate::execution::worker::{Lent, Worker};
 use crate::execution::writing::{self, deliver_mail};
+use crate::node::Node;
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Accepted, Stream, poll_read_vec};
 use crate::services::clients::Client;
@@ -57,12 +59,17 @@ impl Input {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(worker: Rc<Worker>, accepted: Accepted, limiter: Rc<ConnectionLimiter>) {
+pub(crate) async fn serve(
+    worker: Rc<Worker>,
+    accepted: Accepted,
+    limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
+) {
     limiter.pass(&worker).await;
     let node = worker.node.clone();
     let peer = accepted.peer();
     node.clients.arriving.fetch_sub(1, Ordering::Relaxed);
-    let mut stream = match accepted.into_stream() {
+    let mut stream = match accepted.into_stream(ring.as_ref()) {
         Ok(stream) => stream,
         Err(error) => {
             tracing::warn!(%error, ?peer, "cannot serve a connection");
@@ -103,23 +110,42 @@ pub(crate) async fn serve(worker: Rc<Worker>, accepted: Accepted, limiter: Rc<Co
     conn.set_write_acks(&node, WriteAcks::Default);
     node.observe.forget(&client);
     worker.local.borrow_mut().close(client.id);
-    let detached = Rc::new(DetachedConnection {
-        stream,
-        unread: std::mem::take(&mut input.buffer),
-        client: client.clone(),
-        worker,
-        handshake: conn.replica.take(),
-    });
-    let takeover = conn.takeover.take();
+    let (takeover, handshake) = (conn.takeover.take(), conn.replica.take());
     drop(conn);
+    let detached = DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
     match (end, takeover) {
-        (End::TakenOver, Some(takeover)) => takeover(detached.clone()).await,
-        (end, _) => tracing::debug!(client = client.id, ?end, "a connection ended"),
+        // On the heap, so that clients stay small.
+        (End::TakenOver, Some(takeover)) => Box::pin(hand_over(detached, takeover)).await,
+        (end, _) => {
+            tracing::debug!(client = detached.client.id, ?end, "a connection ended");
+            leave(&node, &detached.client);
+        }
     }
-    node.clients.leave(client.id);
-    // Before the socket is closed: its number may be another connection's right after.
+}
+
+/// Gives the connection to whoever makes a link of it. Links are served without the ring.
+async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
+    let (node, client) = (detached.worker.node.clone(), detached.client.clone());
+    // If the runtime does not take the socket, it is closed.
     client.forget_socket();
-    drop(detached);
+    match detached.stream.leave_ring(&mut detached.unread).await {
+        Ok(stream) => {
+            client.set_socket(stream.as_raw_fd());
+            let detached = Rc::new(DetachedConnection { stream, ..detached });
+            takeover(detached.clone()).await;
+            leave(&node, &client);
+        }
+        Err(error) => {
+            tracing::warn!(client = client.id, %error, "cannot serve a link");
+            leave(&node, &client);
+        }
+    }
+}
+
+/// To be called before the socket is closed: its number may be another connection's right after.
+fn leave(node: &Node, client: &Client) {
+    node.clients.leave(client.id);
+    client.forget_socket();
 }
 
 async fn converse(
@@ -352,7 +378,7 @@ fn keep_rest(input: &mut Input, lent: &mut Lent, mut buffer: Vec<u8>, owned: boo
 mod tests {
     use super::*;
 
-    fn future_bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
+    fn future_bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
         size_of::<F>()
     }
 

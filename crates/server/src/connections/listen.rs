@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_at_the_door_is_not_sent_away() {
+    fn many_connections_at_once_are_all_accepted() {
         let listener =
             bind((Ipv4Addr::LOCALHOST, 0).into(), slotward_config::Config::new().settings())
                 .unwrap();
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_let_in_has_the_options_of_the_door() {
+    fn an_accepted_socket_has_the_options_of_its_listener() {
         let mut config = slotward_config::Config::new();
         let listener = bind((Ipv4Addr::LOCALHOST, 0).into(), config.settings()).unwrap();
         let address = listener.local_addr().unwrap();

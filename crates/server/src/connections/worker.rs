@@ -1,9 +1,13 @@
 //! A worker's thread: one runtime, the connections dealt to it, and the tasks sent to it.
 
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
 use anyhow::Context;
+use slotward_uring::Ring;
 use tokio::runtime::LocalOptions;
 use tokio::sync::mpsc;
 
@@ -14,36 +18,84 @@ use crate::node::Node;
 use crate::platform::threads::{answer_promptly, keep_to};
 use crate::services::pubsub;
 
-/// Starts the thread of a worker; it ends when the node shuts down.
-pub(crate) fn start(
+/// Starts the threads of the workers, and says in the log how they serve clients. The last one serves no connections:
+/// it applies a master's stream. They end when the node shuts down.
+pub(crate) fn start_all(
+    node: &Arc<Node>,
+    inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
+) -> anyhow::Result<Vec<JoinHandle<()>>> {
+    let wish = node.live.load().settings.io_uring;
+    let (mut threads, mut rings, mut refusal) = (Vec::new(), 0, None);
+    for (index, inbox) in inboxes.into_iter().enumerate() {
+        let wants_ring = wish != "no" && index < node.worker_count();
+        let (thread, ring) = start(node, index, inbox, wants_ring)
+            .with_context(|| format!("cannot start worker {index}"))?;
+        threads.push(thread);
+        match ring {
+            Some(Ok(())) => rings += 1,
+            Some(Err(error)) => refusal = Some(error),
+            None => {}
+        }
+    }
+    node.uses_io_uring.store(rings > 0, Ordering::Relaxed);
+    match refusal {
+        Some(error) if wish == "yes" => anyhow::bail!(
+            "io-uring is yes, but the kernel refuses io_uring: {error}. It needs Linux 6.0, and the default rules \
+             of containers forbid it. Set io-uring to auto or no"
+        ),
+        Some(error) if rings > 0 => tracing::info!(
+            "Clients are served through io_uring by {rings} workers, and through epoll by the others: {error}"
+        ),
+        Some(error) => {
+            tracing::info!(
+                "Clients are served through epoll: the kernel refuses io_uring: {error}"
+            );
+        }
+        None if rings > 0 => tracing::info!("Clients are served through io_uring"),
+        None => tracing::info!("Clients are served through epoll"),
+    }
+    Ok(threads)
+}
+
+/// The thread of a worker, and what came of its ring if it was to have one.
+fn start(
     node: &Arc<Node>,
     index: usize,
     inbox: mpsc::UnboundedReceiver<Job>,
-) -> anyhow::Result<std::thread::JoinHandle<()>> {
+    wants_ring: bool,
+) -> anyhow::Result<(JoinHandle<()>, Option<io::Result<()>>)> {
     let node = node.clone();
+    // Whoever starts the node waits for it.
     let (started, has_started) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
         // A runtime for tasks of one thread: a `LocalSet` would schedule each task twice. It stays where it is built.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
+            .on_thread_unpark(slotward_uring::reap)
             .build_local(LocalOptions::default());
-        let (runtime, outcome) = match runtime {
-            Ok(runtime) => (Some(runtime), Ok(())),
-            Err(error) => (None, Err(error)),
+        let runtime = match runtime {
+            Ok(runtime) => runtime,
+            Err(error) => return drop(started.send(Err(error))),
         };
-        // Whoever starts the node waits for it.
-        let _heard = started.send(outcome);
-        let Some(runtime) = runtime else { return };
         keep_to(&node.live.load().settings.server_cpulist);
         answer_promptly();
-        runtime.block_on(run(node, index, inbox));
+        runtime.block_on(async {
+            let mut ring = None;
+            let outcome = wants_ring.then(|| Ring::start().map(|made| ring = Some(made)));
+            let _heard = started.send(Ok(outcome));
+            run(node, index, inbox, ring).await;
+        });
     })?;
-    has_started.recv()?.with_context(|| format!("cannot start worker {index}"))?;
-    Ok(thread)
+    Ok((thread, has_started.recv()??))
 }
 
-async fn run(node: Arc<Node>, index: usize, mut inbox: mpsc::UnboundedReceiver<Job>) {
+async fn run(
+    node: Arc<Node>,
+    index: usize,
+    mut inbox: mpsc::UnboundedReceiver<Job>,
+    ring: Option<Ring>,
+) {
     let worker = Worker::new(&node, index);
     let limiter = Rc::new(ConnectionLimiter::default());
     tokio::task::spawn_local(pubsub::run(worker.clone()));
@@ -60,6 +112,7 @@ async fn run(node: Arc<Node>, index: usize, mut inbox: mpsc::UnboundedReceiver<J
                     worker.clone(),
                     accepted,
                     limiter.clone(),
+                    ring.clone(),
                 ));
             }
             Some(Job::Run(task)) => {

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use arc_swap::Guard;
 use slotward_commands::Flags;
 use slotward_config::Settings;
 use slotward_keyspace::ExpiryPolicy;
@@ -20,8 +21,8 @@ use crate::services::pause::Paused;
 pub(crate) struct Admission {
     /// Role and epoch.
     pub(crate) word: RoleWord,
-    /// The settings.
-    pub(crate) live: Arc<Live>,
+    /// The settings. Borrowed: counting a reference would have all workers write one cache line for each batch.
+    pub(crate) live: Guard<Arc<Live>>,
     /// The time.
     pub(crate) now: UnixMillis,
     /// What becomes of keys whose time has come.
@@ -63,7 +64,7 @@ impl Admission {
     /// What holds now.
     pub(crate) fn new(node: &Node) -> Admission {
         let word = node.role.load();
-        let live = node.live.load_full();
+        let live = node.live.load();
         let settings = &live.settings;
         let leased = node.role.holds_lease(word);
         let paused = node.pause.of_data() != Paused::Nothing;

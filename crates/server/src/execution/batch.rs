@@ -13,7 +13,7 @@ use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, GROUP, Prepared};
 use crate::execution::worker::{Pause, Scratch, Worker};
-use crate::execution::writing::{self, REPLY_BYTES_HELD};
+use crate::execution::writing::{self, Moment, REPLY_BYTES_HELD};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
 
@@ -99,7 +99,7 @@ impl Batch<'_> {
 
     /// Lets other connections of the worker have their turns in the middle of a long batch.
     async fn rest(&mut self, _pause: Pause<'_>) -> Result<(), End> {
-        tokio::task::yield_now().await;
+        self.worker.give_way().await;
         self.renew()
     }
 
@@ -272,7 +272,8 @@ impl Batch<'_> {
         if self.conn.mailbox.has_mail() && self.conn.blocked.is_none() {
             self.conn.mailbox.move_to(self.scratch.reply.buffer_mut());
         }
-        writing::write(self.worker, stream, self.conn, self.scratch.reply.as_bytes()).await?;
+        let replies = self.scratch.reply.as_bytes();
+        writing::write(self.worker, stream, self.conn, replies, Moment::Immediately).await?;
         self.scratch.reply.truncate(0);
         output_buffer::be_patient(self.worker, stream, self.conn).await
     }

@@ -227,7 +227,7 @@ impl<'w> Cycle<'w> {
         self.worker.node.stats.rare.expiry_cut_short.fetch_add(1, Ordering::Relaxed);
         self.end_stretch();
         let rested = Instant::now();
-        tokio::task::yield_now().await;
+        self.worker.give_way().await;
         self.begun = Instant::now();
         self.longest = (self.begun - rested).clamp(STRETCH_MAX, STRETCH_ALIKE_MAX);
         self.debt.grow(&self.worker.node);

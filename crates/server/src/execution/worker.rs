@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use crate::execution::prepare::Prepared;
 use crate::execution::script::Machines;
 use crate::execution::write_batch::Staged;
+use crate::execution::writing::RoundEnd;
 use crate::node::Node;
 use crate::platform::barrier::{Inside, Participant};
 use crate::platform::clock;
@@ -79,6 +80,8 @@ pub(crate) struct Worker {
     pub(crate) staged: Staged,
     /// How many connections rest in the middle of a batch.
     resting: Cell<usize>,
+    /// How many stretches of long work have begun after a rest.
+    stretches: Cell<u64>,
     /// Buffers for replies that wait to be written.
     replies: RefCell<Vec<Vec<u8>>>,
     // Boxed, so that lending moves a pointer.
@@ -130,6 +133,23 @@ impl Worker {
         })
     }
 
+    /// Rests between two stretches of long work. Clients who asked meanwhile are served and answered before the next
+    /// stretch, whoever's it is: so they wait for one, not for one of each.
+    pub(crate) async fn give_way(&self) {
+        // At most twice, or somebody might never go on.
+        for _ in 0..2 {
+            let stretches = self.stretches.get();
+            tokio::task::yield_now().await;
+            // One round to execute what has come, one to hand the replies to a ring.
+            RoundEnd::default().await;
+            RoundEnd::default().await;
+            if self.stretches.get() == stretches {
+                break;
+            }
+        }
+        self.stretches.update(|count| count + 1);
+    }
+
     /// The worker of this number. What it does is its thread's.
     pub(crate) fn new(node: &Arc<Node>, index: usize) -> Rc<Worker> {
         let number = u16::try_from(index).expect("there are few workers");
@@ -145,6 +165,7 @@ impl Worker {
             pool: RefCell::default(),
             unwritten: Cell::default(),
             resting: Cell::default(),
+            stretches: Cell::default(),
             held: gates::Held::new(number),
             staged: Staged::default(),
             replies: RefCell::default(),

@@ -2,7 +2,7 @@
 //!
 //! Small replies wait until the other connections that are ready in this round of the worker have
 //! been executed too. A write wakes the client if it sleeps, which costs more than a few commands;
-//! writes that follow each other closely find it awake.
+//! writes that follow each other closely find it awake. Through `io_uring` they are one system call.
 //!
 //! **Invariant:** replies leave in the order of the commands, and only while the role under which
 //! the commands were executed still holds.
@@ -24,6 +24,15 @@ pub(crate) const REPLY_BYTES_HELD: usize = 128 << 10;
 /// Larger replies are written at once: waking a client is little beside copying them.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
+/// When replies are handed to the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// No other connection has a turn before, unless the replies wait for the disk or for replicas.
+    Immediately,
+    /// Together with those of the other connections that are ready.
+    RoundEnd,
+}
+
 /// Writes the replies of a batch that has been executed; the buffers are given back before.
 pub(crate) async fn finish_batch(
     worker: &Rc<Worker>,
@@ -37,16 +46,20 @@ pub(crate) async fn finish_batch(
         conn.mailbox.move_to(lent.reply.buffer_mut());
     }
     if lent.reply.is_empty() || lent.reply.len() > DEFERRED_BYTES_MAX {
-        write(worker, stream, conn, lent.reply.as_bytes()).await?;
+        write(worker, stream, conn, lent.reply.as_bytes(), Moment::Immediately).await?;
         drop(lent);
         return output_buffer::be_patient(worker, stream, conn).await;
     }
     let replies = lent.take_replies();
     drop(lent);
     worker.unwritten.update(|count| count + 1);
-    RoundEnd::default().await;
+    // A ring waits for the end of the round by itself. Readers of the log should be woken only then, too.
+    if !matches!(stream, Stream::Ring(_)) || worker.node.replication.wants_writes() {
+        RoundEnd::default().await;
+    }
+    let written = write(worker, stream, conn, &replies, Moment::RoundEnd).await;
     worker.unwritten.update(|count| count - 1);
-    write(worker, stream, conn, &replies).await?;
+    written?;
     worker.keep_replies(replies);
     output_buffer::be_patient(worker, stream, conn).await
 }
@@ -59,6 +72,7 @@ pub(crate) async fn write(
     stream: &Stream,
     conn: &mut Conn,
     replies: &[u8],
+    moment: Moment,
 ) -> Result<(), End> {
     let node = &worker.node;
     node.replication.wake();
@@ -95,7 +109,11 @@ pub(crate) async fn write(
     if conn.output_buffer.is_some() {
         return output_buffer::keep(worker, stream, conn, replies, made_in);
     }
-    let written = match stream.try_write(replies) {
+    let written = match stream {
+        Stream::Ring(socket) if moment == Moment::RoundEnd => socket.write_in_round(replies).await,
+        _ => stream.try_write(replies),
+    };
+    let written = match written {
         Ok(written) => written,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
         Err(_) => return Err(End::Closed),

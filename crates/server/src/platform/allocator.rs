@@ -1,57 +1,69 @@
-//! jemalloc with size classes in steps of 8 bytes, as our entries want them, made safe for Rust.
+//! The allocator of the process: slabs for what is small, jemalloc for the rest and for the slabs' pages.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::{self, NonNull};
 
+use slotward_slab::Class;
 use tikv_jemallocator::Jemalloc;
 
-/// What jemalloc aligns everything to when it is built with `LG_QUANTUM` 3.
-const QUANTUM: usize = 8;
-/// An alignment that the wrapped allocator always asks for in so many words.
-const EXPLICIT: usize = 32;
-
-/// The allocator of the process.
-///
-/// `tikv-jemallocator` leaves an alignment of up to 16 unsaid where the size is as large, for on
-/// this machine jemalloc usually gives it anyway. Built with a quantum of 8 it does not, and
-/// tables that are read 16 bytes at a time end up astride. So alignments above the quantum are
-/// raised to one that is always said.
+/// The allocator of the process. Its functions are compiled here: the crate that names it is less optimised.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator;
 
-#[inline]
-fn explicit(layout: Layout) -> Layout {
-    if layout.align() <= QUANTUM || layout.align() >= EXPLICIT {
-        return layout;
-    }
-    Layout::from_size_align(layout.size(), EXPLICIT).unwrap_or(layout)
-}
-
-// SAFETY: every call goes to jemalloc with a layout of the same size and at least the same
-// alignment, the same one for the same allocation in all four.
+// SAFETY: the layout alone says whether memory is a slab's or jemalloc's, and callers name the same one in all calls.
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as the caller promises.
-        unsafe { Jemalloc.alloc(explicit(layout)) }
+        match Class::of(layout) {
+            Some(class) => slotward_slab::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
+            // SAFETY: as the caller promises.
+            None => unsafe { Jemalloc.alloc(layout) },
+        }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as the caller promises.
-        unsafe { Jemalloc.alloc_zeroed(explicit(layout)) }
+        // SAFETY: as the caller promises; what is written has just been allocated.
+        unsafe {
+            if Class::of(layout).is_none() {
+                return Jemalloc.alloc_zeroed(layout);
+            }
+            let memory = self.alloc(layout);
+            if !memory.is_null() {
+                memory.write_bytes(0, layout.size());
+            }
+            memory
+        }
     }
 
-    #[inline]
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promises, and the layout is the one it was allocated with.
-        unsafe { Jemalloc.dealloc(pointer, explicit(layout)) }
+    #[inline(never)]
+    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        // SAFETY (twice): as the caller promises.
+        match Class::of(layout) {
+            Some(class) => unsafe { slotward_slab::free(NonNull::new_unchecked(memory), class) },
+            None => unsafe { Jemalloc.dealloc(memory, layout) },
+        }
     }
 
-    #[inline]
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: as the caller promises, and the layout is the one it was allocated with.
-        unsafe { Jemalloc.realloc(pointer, explicit(layout), new_size) }
+    #[inline(never)]
+    unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // SAFETY: the caller promises that the new size fits the alignment, and that the memory has this layout.
+        unsafe {
+            let new = Layout::from_size_align_unchecked(new_size, layout.align());
+            match (Class::of(layout), Class::of(new)) {
+                (None, None) => Jemalloc.realloc(memory, layout, new_size),
+                (before, after) if before == after => memory,
+                _ => {
+                    let moved = self.alloc(new);
+                    if !moved.is_null() {
+                        ptr::copy_nonoverlapping(memory, moved, layout.size().min(new_size));
+                        self.dealloc(memory, layout);
+                    }
+                    moved
+                }
+            }
+        }
     }
 }
 
@@ -60,17 +72,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alignment_is_kept_whatever_the_size() {
+    fn alignment_and_content_are_kept_whatever_the_size() {
         let mut kept = Vec::new();
         for align in [1, 2, 4, 8, 16, 32, 64, 4096] {
             for size in (1..200).chain([1000, 5000]) {
                 let layout = Layout::from_size_align(size, align).unwrap();
                 // SAFETY: the size is not zero; each pointer is freed once, with its layout.
-                let pointer = unsafe { Allocator.alloc(layout) };
+                let pointer = unsafe { Allocator.alloc_zeroed(layout) };
                 assert!(pointer.addr().is_multiple_of(align), "{size} bytes, alignment {align}");
+                // SAFETY: allocated just now, with so many bytes.
+                let bytes = unsafe { std::slice::from_raw_parts_mut(pointer, size) };
+                assert!(bytes.iter().all(|byte| *byte == 0));
+                bytes.fill(size as u8);
                 // SAFETY: as above, and the new size is not zero.
                 let pointer = unsafe { Allocator.realloc(pointer, layout, size + 24) };
                 assert!(pointer.addr().is_multiple_of(align), "{size} bytes grown, {align}");
+                // SAFETY: it has grown.
+                let bytes = unsafe { std::slice::from_raw_parts(pointer, size) };
+                assert!(bytes.iter().all(|byte| *byte == size as u8));
                 kept.push((pointer, Layout::from_size_align(size + 24, align).unwrap()));
             }
         }

@@ -35,8 +35,9 @@ pub(crate) fn allocated() -> Option<u64> {
     // They are as of the last advance of the epoch.
     epoch::advance().ok()?;
     let allocated = stats::allocated::read().ok().filter(|bytes| *bytes > 0)?;
-    // What was freed and waits in a thread's cache to be used again counts as allocated there.
-    Some(allocated.saturating_sub(cached_bytes().unwrap_or(0)) as u64)
+    // What was freed and waits in a thread's cache or in a slab to be used again counts as allocated there.
+    let unused = cached_bytes().unwrap_or(0) + slotward_slab::unused_bytes();
+    Some(allocated.saturating_sub(unused) as u64)
 }
 
 /// Free memory in the caches of threads.

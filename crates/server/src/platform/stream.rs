@@ -1,5 +1,6 @@
 //! A socket: TCP, with or without TLS, or Unix.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -7,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use slotward_tls::{Secured, Session};
+use slotward_uring::Ring;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// From where a connection comes.
@@ -34,6 +36,8 @@ pub(crate) enum Accepted {
 pub(crate) enum Stream {
     /// Over TCP.
     Tcp(tokio::net::TcpStream),
+    /// Over TCP, through the worker's `io_uring`.
+    Ring(slotward_uring::Socket),
     /// Over a Unix socket.
     Unix(tokio::net::UnixStream),
     /// Over TLS. In a box, so that the others stay small.
@@ -49,10 +53,13 @@ impl Accepted {
         }
     }
 
-    /// Hands the socket to the runtime of the calling thread.
-    pub(crate) fn into_stream(self) -> io::Result<Stream> {
+    /// Hands the socket to the runtime of the calling thread, or to its ring.
+    pub(crate) fn into_stream(self, ring: Option<&Ring>) -> io::Result<Stream> {
         Ok(match self {
-            Accepted::Tcp(stream, _) => Stream::Tcp(tokio::net::TcpStream::from_std(stream)?),
+            Accepted::Tcp(stream, _) => match ring {
+                Some(ring) => Stream::Ring(ring.adopt(stream)),
+                None => Stream::Tcp(tokio::net::TcpStream::from_std(stream)?),
+            },
             Accepted::Unix(stream, _) => Stream::Unix(tokio::net::UnixStream::from_std(stream)?),
             Accepted::Tls(stream, _, session) => {
                 let stream = tokio::net::TcpStream::from_std(stream)?;
@@ -77,6 +84,14 @@ impl Accepted {
 }
 
 impl Stream {
+    /// Leaves the ring, if it is in one. What the ring had received goes behind `unread`.
+    pub(crate) async fn leave_ring(self, unread: &mut Vec<u8>) -> io::Result<Stream> {
+        let Stream::Ring(socket) = self else { return Ok(self) };
+        let (stream, received) = socket.leave().await;
+        unread.extend_from_slice(&received);
+        tokio::net::TcpStream::from_std(stream).map(Stream::Tcp)
+    }
+
     /// Reads what has arrived, or registers to be woken.
     #[inline]
     pub(crate) fn poll_read(
@@ -86,6 +101,7 @@ impl Stream {
     ) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Ring(socket) => socket.poll_read(context, buffer),
             Stream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Tls(stream) => stream.poll_read(context, buffer),
         }
@@ -96,6 +112,7 @@ impl Stream {
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_write(bytes),
+            Stream::Ring(socket) => socket.try_write(bytes),
             Stream::Unix(stream) => stream.try_write(bytes),
             Stream::Tls(stream) => stream.try_write(bytes),
         }
@@ -106,7 +123,7 @@ impl Stream {
         match self {
             Stream::Tcp(stream) => Some(stream.as_fd()),
             Stream::Unix(stream) => Some(stream.as_fd()),
-            Stream::Tls(_) => None,
+            Stream::Ring(_) | Stream::Tls(_) => None,
         }
     }
 
@@ -114,6 +131,10 @@ impl Stream {
     pub(crate) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_read(buffer),
+            Stream::Ring(socket) => {
+                let mut buffer = ReadBuf::new(buffer);
+                socket.try_read(&mut buffer).map(|()| buffer.filled().len())
+            }
             Stream::Unix(stream) => stream.try_read(buffer),
             Stream::Tls(stream) => stream.try_read(buffer),
         }
@@ -123,6 +144,7 @@ impl Stream {
     pub(crate) async fn readable(&self) -> io::Result<()> {
         match self {
             Stream::Tcp(stream) => stream.readable().await,
+            Stream::Ring(socket) => poll_fn(|context| socket.poll_readable(context).map(Ok)).await,
             Stream::Unix(stream) => stream.readable().await,
             Stream::Tls(stream) => stream.readable().await,
         }
@@ -132,6 +154,7 @@ impl Stream {
     pub(crate) fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => stream.poll_write_ready(context),
+            Stream::Ring(socket) => socket.poll_writable(context).map(Ok),
             Stream::Unix(stream) => stream.poll_write_ready(context),
             Stream::Tls(stream) => stream.socket().poll_write_ready(context),
         }
@@ -141,6 +164,7 @@ impl Stream {
     pub(crate) async fn writable(&self) -> io::Result<()> {
         match self {
             Stream::Tcp(stream) => stream.writable().await,
+            Stream::Ring(_) => poll_fn(|context| self.poll_writable(context)).await,
             Stream::Unix(stream) => stream.writable().await,
             Stream::Tls(stream) => stream.socket().writable().await,
         }
@@ -166,6 +190,9 @@ impl Stream {
     pub(crate) fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         match self {
             Stream::Tcp(stream) => Ok((stream.peer_addr()?, stream.local_addr()?)),
+            Stream::Ring(socket) => {
+                socket.inspect(|stream| Ok((stream.peer_addr()?, stream.local_addr()?)))
+            }
             Stream::Tls(stream) => {
                 Ok((stream.socket().peer_addr()?, stream.socket().local_addr()?))
             }
@@ -260,6 +287,7 @@ impl AsRawFd for Stream {
     fn as_raw_fd(&self) -> RawFd {
         match self {
             Stream::Tcp(stream) => stream.as_raw_fd(),
+            Stream::Ring(socket) => socket.inspect(AsRawFd::as_raw_fd),
             Stream::Unix(stream) => stream.as_raw_fd(),
             Stream::Tls(stream) => stream.socket().as_raw_fd(),
         }

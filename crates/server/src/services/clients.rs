@@ -384,6 +384,14 @@ impl Client {
         self.killed.load(Ordering::Acquire)
     }
 
+    /// It has a socket again. If it was killed meanwhile, that is carried out now.
+    pub(crate) fn set_socket(&self, socket: RawFd) {
+        *self.socket.lock() = Some(socket);
+        if self.is_killed() {
+            self.kill();
+        }
+    }
+
     /// To be called before the socket is closed.
     pub(crate) fn forget_socket(&self) {
         self.socket.lock().take();

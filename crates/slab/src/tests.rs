@@ -1,0 +1,119 @@
+//! Pieces as their users see them.
+
+use std::alloc::Layout;
+use std::collections::BTreeSet;
+use std::ptr::NonNull;
+use std::sync::{Mutex, mpsc};
+
+use crate::arena::ARENAS;
+use crate::page::PAGE_BYTES;
+use crate::{BYTES_MAX, Class, allocate, free, unused_bytes};
+
+/// The arenas belong to the process, and some tests count what is in them.
+static ALONE: Mutex<()> = Mutex::new(());
+
+/// A piece that is filled with one byte, and checks that when it goes.
+struct Filled(NonNull<u8>, Class, u8);
+
+// SAFETY: it owns its piece.
+unsafe impl Send for Filled {}
+
+impl Filled {
+    fn new(bytes: usize, align: usize, byte: u8) -> Filled {
+        let class = Class::of(Layout::from_size_align(bytes, align).unwrap()).unwrap();
+        let piece = allocate(class).unwrap();
+        assert!(class.bytes() >= bytes && piece.addr().get().is_multiple_of(align));
+        // SAFETY: the piece is ours, and so large.
+        unsafe { piece.write_bytes(byte, class.bytes()) };
+        Filled(piece, class, byte)
+    }
+}
+
+impl Drop for Filled {
+    fn drop(&mut self) {
+        // SAFETY (twice): the piece is ours until it is freed.
+        let bytes = unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.1.bytes()) };
+        assert!(bytes.iter().all(|byte| *byte == self.2), "somebody else has written here");
+        unsafe { free(self.0, self.1) };
+    }
+}
+
+#[test]
+fn sizes_go_in_steps_of_eight() {
+    let bytes =
+        |size, align| Class::of(Layout::from_size_align(size, align).unwrap()).map(Class::bytes);
+    for (why, size, align, want) in [
+        ("the smallest", 1, 1, Some(8)),
+        ("an entry of 16 and 32 bytes", 56, 8, Some(56)),
+        ("a little more", 65, 1, Some(72)),
+        ("aligned to 16", 24, 16, Some(32)),
+        ("a group of a table", 64, 64, Some(64)),
+        ("the largest", 128, 8, Some(128)),
+        ("too large", 129, 1, None),
+        ("more aligned than a header is long", 128, 128, None),
+        ("nothing", 0, 8, None),
+    ] {
+        assert_eq!(bytes(size, align), want, "{why}");
+    }
+}
+
+#[test]
+fn pieces_are_aligned_and_do_not_overlap() {
+    let _alone = ALONE.lock().unwrap();
+    let layouts = (1..=BYTES_MAX).flat_map(|bytes| [1, 8, 16, 32, 64].map(|align| (bytes, align)));
+    let kept: Vec<Filled> = (layouts.cycle().take(100_000).enumerate())
+        .map(|(number, (bytes, align))| Filled::new(bytes, align, number as u8))
+        .collect();
+    assert_eq!(kept.iter().map(|piece| piece.0).collect::<BTreeSet<_>>().len(), kept.len());
+}
+
+#[test]
+fn pages_are_filled_used_again_and_given_back() {
+    const COUNT: usize = 200_000;
+    let _alone = ALONE.lock().unwrap();
+    let before = unused_bytes();
+    let life = std::thread::spawn(move || {
+        let mut kept: Vec<Filled> = (0..COUNT).map(|_| Filled::new(56, 8, 1)).collect();
+        let pages = |kept: &[Filled]| -> BTreeSet<usize> {
+            kept.iter().map(|piece| piece.0.addr().get() / PAGE_BYTES).collect()
+        };
+        let first = pages(&kept);
+        assert!(first.len() * PAGE_BYTES < COUNT * 57, "{} pages", first.len());
+        let mut keep = false;
+        kept.retain(|_| {
+            keep = !keep;
+            keep
+        });
+        assert!(unused_bytes() > COUNT / 2 * 55, "holes count as unused");
+        kept.extend((0..COUNT / 2).map(|_| Filled::new(56, 8, 2)));
+        assert!(pages(&kept).len() <= first.len() + 1, "holes are filled first");
+    });
+    life.join().unwrap();
+    assert!(unused_bytes() <= before + PAGE_BYTES, "one page stays");
+}
+
+#[test]
+fn any_thread_frees_what_any_other_has_allocated() {
+    let _alone = ALONE.lock().unwrap();
+    let before = unused_bytes();
+    let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| mpsc::channel()).unzip();
+    let threads: Vec<_> = (receivers.into_iter().enumerate())
+        .map(|(thread, received)| {
+            let senders = senders.clone();
+            std::thread::spawn(move || {
+                for number in 0..100_000 {
+                    let piece = Filled::new(40, 8, (number + thread) as u8);
+                    senders[number / 7 % 4].send(piece).unwrap();
+                    if number % 1000 == 0 {
+                        received.try_iter().for_each(drop);
+                    }
+                }
+                drop(senders);
+                received.into_iter().for_each(drop);
+            })
+        })
+        .collect();
+    senders.clear();
+    threads.into_iter().for_each(|thread| thread.join().unwrap());
+    assert!(unused_bytes() <= before + ARENAS * PAGE_BYTES, "at most one page stays in each arena");
+}

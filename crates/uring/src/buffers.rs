@@ -1,0 +1,79 @@
+//! Provided buffers: the kernel picks one for whatever arrives, and gets it back once it has been copied.
+#![allow(unsafe_code)]
+
+use std::io;
+use std::ptr::NonNull;
+
+use io_uring::Submitter;
+use io_uring::types::BufRingEntry;
+
+/// The number under which the kernel knows them.
+pub(crate) const GROUP: u16 = 0;
+/// When more is received at once than they hold, the other sockets are read by system calls.
+const COUNT: u16 = 256;
+const BYTES: usize = 2 << 10;
+/// The list of free buffers comes first: it has to begin a page.
+const LIST_BYTES: usize = COUNT as usize * size_of::<BufRingEntry>();
+const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
+
+// The kernel masks a counter that wraps at 2^16.
+const _: () = assert!(COUNT.is_power_of_two());
+
+/// The buffers and their list, in a mapping of their own.
+pub(crate) struct Buffers {
+    memory: NonNull<u8>,
+    tail: u16,
+}
+
+impl Buffers {
+    /// Gives buffers to a ring.
+    ///
+    /// # Safety
+    /// [`GROUP`] is unregistered from the ring before they are dropped.
+    pub(crate) unsafe fn register(ring: &Submitter<'_>) -> io::Result<Buffers> {
+        let (access, kind) =
+            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: a new mapping, wherever there is room.
+        let mapped = unsafe { libc::mmap(std::ptr::null_mut(), ALL_BYTES, access, kind, -1, 0) };
+        let memory = NonNull::new(mapped.cast()).filter(|_| mapped != libc::MAP_FAILED);
+        let mut buffers = Buffers { memory: memory.ok_or_else(io::Error::last_os_error)?, tail: 0 };
+        (0..COUNT).for_each(|id| buffers.provide(id));
+        // SAFETY: the list begins a page, and lives until it is unregistered, as the caller promises.
+        unsafe { ring.register_buf_ring_with_flags(mapped.addr() as u64, COUNT, GROUP, 0)? };
+        Ok(buffers)
+    }
+
+    /// Appends what the kernel has put into a buffer, and gives the buffer back.
+    ///
+    /// # Safety
+    /// A completion has named this buffer and this length, and the buffer has not been given back since.
+    pub(crate) unsafe fn take(&mut self, id: u16, len: usize, into: &mut Vec<u8>) {
+        assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
+        // SAFETY: within the mapping; the kernel leaves the buffer alone until it is provided again.
+        into.extend_from_slice(unsafe { std::slice::from_raw_parts(self.address(id), len) });
+        self.provide(id);
+    }
+
+    fn address(&self, id: u16) -> *mut u8 {
+        self.memory.as_ptr().wrapping_add(LIST_BYTES + usize::from(id) * BYTES)
+    }
+
+    fn provide(&mut self, id: u16) {
+        let list = self.memory.as_ptr().cast::<BufRingEntry>();
+        // SAFETY: within the list. There are no more buffers than entries, so the kernel is done with this one.
+        let entry = unsafe { &mut *list.add(usize::from(self.tail % COUNT)) };
+        entry.set_addr(self.address(id).expose_provenance() as u64);
+        entry.set_len(BYTES as u32);
+        entry.set_bid(id);
+        self.tail = self.tail.wrapping_add(1);
+        // SAFETY: the list is mapped, and its entries up to the tail are written.
+        unsafe { BufRingEntry::publish_tail(list, self.tail) };
+    }
+}
+
+impl Drop for Buffers {
+    fn drop(&mut self) {
+        // SAFETY: our own mapping, which the kernel no longer knows of.
+        unsafe { libc::munmap(self.memory.as_ptr().cast(), ALL_BYTES) };
+    }
+}

@@ -1,0 +1,201 @@
+//! A socket of a ring, for one task to read and write.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use socket2::SockRef;
+use tokio::io::ReadBuf;
+use tokio::task::coop;
+
+use crate::queues::{Index, Queues};
+use crate::state::{Reading, State, Writing};
+
+/// A connected socket that a [`Ring`](crate::Ring) serves.
+pub struct Socket {
+    queues: Rc<RefCell<Queues>>,
+    /// `None` once it has left the ring.
+    index: Option<Index>,
+}
+
+impl Socket {
+    pub(crate) fn new(queues: Rc<RefCell<Queues>>, stream: TcpStream) -> Socket {
+        let index = Some(queues.borrow_mut().insert(stream));
+        Socket { queues, index }
+    }
+
+    #[inline]
+    fn with<T>(&self, action: impl FnOnce(&mut Queues, Index) -> T) -> T {
+        action(&mut self.queues.borrow_mut(), self.index.expect("it leaves the ring as it ends"))
+    }
+
+    /// Lends the socket itself, for its addresses and options.
+    pub fn inspect<T>(&self, look: impl FnOnce(&TcpStream) -> T) -> T {
+        self.with(|queues, index| look(&queues.state(index).stream))
+    }
+
+    /// Whether there may be something to read, or the stream has ended; or registers to be woken.
+    #[inline]
+    pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.with(|queues, index| {
+            let state = queues.state(index);
+            if !state.received.is_empty()
+                || matches!(state.reading, Reading::Ready | Reading::Ended(_))
+            {
+                return Poll::Ready(());
+            }
+            state.waker.clone_from(context.waker());
+            if state.reading == Reading::Drained {
+                queues.await_bytes(index);
+            }
+            Poll::Pending
+        })
+    }
+
+    /// Reads what has arrived, or registers to be woken. Nothing is read at the end of the stream.
+    #[inline]
+    pub fn poll_read(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            ready!(self.poll_readable(context));
+            // A client that always has more lets the others have their turns.
+            ready!(coop::poll_proceed(context)).made_progress();
+            match self.try_read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return Poll::Ready(read),
+            }
+        }
+    }
+
+    /// Reads what has arrived.
+    ///
+    /// # Errors
+    /// `WouldBlock` if that is nothing.
+    #[inline]
+    pub fn try_read(&self, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
+        self.with(|queues, index| {
+            let state = queues.state(index);
+            if !state.received.is_empty() {
+                let mut received = std::mem::take(&mut state.received);
+                let len = received.len().min(buffer.remaining());
+                buffer.put_slice(&received[..len]);
+                // An idle socket keeps no memory.
+                if len < received.len() {
+                    received.drain(..len);
+                    state.received = received;
+                }
+                return Ok(());
+            }
+            match state.reading {
+                Reading::Ready => read_directly(state, buffer),
+                Reading::Ended(None) => Ok(()),
+                Reading::Ended(Some(code)) => Err(io::Error::from_raw_os_error(code)),
+                _ => Err(io::ErrorKind::WouldBlock.into()),
+            }
+        })
+    }
+
+    /// Writes as much as the socket takes now, by a system call of its own.
+    ///
+    /// # Errors
+    /// `WouldBlock` if that is nothing.
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.with(|queues, index| {
+            let state = queues.state(index);
+            let written = (&state.stream).write(bytes);
+            state.note_write(&written);
+            written
+        })
+    }
+
+    /// The same in one call with the writes of all tasks that are ready now. The bytes are copied: they should be few.
+    pub async fn write_in_round(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.with(|queues, index| queues.send(index, bytes));
+        poll_fn(|context| {
+            self.with(|queues, index| {
+                let state = queues.state(index);
+                state.waker.clone_from(context.waker());
+                state.sent.take().map_or(Poll::Pending, Poll::Ready)
+            })
+        })
+        .await
+    }
+
+    /// Whether the socket may take more, or registers to be woken.
+    pub fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
+        ready!(self.with(|queues, index| {
+            let state = queues.state(index);
+            state.waker.clone_from(context.waker());
+            match state.writing {
+                Writing::Ready => return Poll::Ready(()),
+                Writing::Full => queues.await_room(index),
+                Writing::Polling => {}
+            }
+            Poll::Pending
+        }));
+        coop::poll_proceed(context).map(|budget| budget.made_progress())
+    }
+
+    /// Leaves the ring: the socket, and what was received and not read.
+    pub async fn leave(mut self) -> (TcpStream, Vec<u8>) {
+        self.with(Queues::cancel_all);
+        let state = poll_fn(|context| {
+            self.with(|queues, index| {
+                queues.state(index).waker.clone_from(context.waker());
+                queues.remove(index).map_or(Poll::Pending, Poll::Ready)
+            })
+        })
+        .await;
+        self.index = None;
+        (state.stream, state.received)
+    }
+}
+
+#[allow(unsafe_code)]
+fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
+    let room = buffer.remaining();
+    // SAFETY: `recv` makes no byte uninitialised.
+    let read = SockRef::from(&state.stream).recv(unsafe { buffer.unfilled_mut() });
+    match read {
+        Ok(len) => {
+            // SAFETY: the kernel has written so many.
+            unsafe { buffer.assume_init(len) };
+            buffer.advance(len);
+            state.note_read(len);
+            if 0 < len && len < room {
+                state.reading = Reading::Drained;
+            }
+            Ok(())
+        }
+        Err(error) => {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                state.reading = Reading::Drained;
+            }
+            Err(error)
+        }
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if self.index.is_some() {
+            self.with(|queues, index| {
+                queues.state(index).is_abandoned = true;
+                queues.cancel_all(index);
+                queues.remove(index);
+            });
+        }
+    }
+}
+
+impl std::fmt::Debug for Socket {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("Socket").field(&self.index).finish()
+    }
+}

@@ -1,0 +1,167 @@
+//! Rings against real sockets. Where the kernel allows no ring, there is nothing to test.
+
+use std::future::poll_fn;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+
+use tokio::io::ReadBuf;
+use tokio::task::{spawn_local, yield_now};
+
+use crate::{Ring, Socket};
+
+fn with_ring(test: impl AsyncFnOnce(Ring)) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().on_thread_unpark(crate::reap);
+    builder.build_local(tokio::runtime::LocalOptions::default()).unwrap().block_on(async {
+        match Ring::start() {
+            Ok(ring) => test(ring).await,
+            Err(error) => {
+                let refusals = [libc::ENOSYS, libc::EPERM, libc::EINVAL].map(Some);
+                assert!(refusals.contains(&error.raw_os_error()), "{error}");
+            }
+        }
+    });
+}
+
+/// Our end, and the client's.
+fn pair(ring: &Ring) -> (Socket, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (ours, _) = listener.accept().unwrap();
+    ours.set_nonblocking(true).unwrap();
+    ours.set_nodelay(true).unwrap();
+    client.set_nodelay(true).unwrap();
+    (ring.adopt(ours), client)
+}
+
+async fn read(socket: &Socket, room: usize) -> Vec<u8> {
+    let mut bytes = vec![0; room];
+    let mut buffer = ReadBuf::new(&mut bytes);
+    poll_fn(|context| socket.poll_read(context, &mut buffer)).await.unwrap();
+    buffer.filled().to_vec()
+}
+
+async fn echo(socket: Socket, room: usize) {
+    loop {
+        let bytes = read(&socket, room).await;
+        if bytes.is_empty() {
+            return;
+        }
+        let mut rest = &bytes[..];
+        while !rest.is_empty() {
+            match socket.write_in_round(rest).await {
+                Ok(written) => rest = &rest[written..],
+                Err(error) => {
+                    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+                    poll_fn(|context| socket.poll_writable(context)).await;
+                }
+            }
+        }
+    }
+}
+
+fn pattern(len: usize, seed: usize) -> Vec<u8> {
+    (0..len).map(|at| (at / 251 + at + seed) as u8).collect()
+}
+
+/// Runs a client that blocks, and the ring meanwhile.
+async fn beside<T: Send + 'static>(client: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(client).await.unwrap()
+}
+
+#[test]
+fn bytes_come_back_in_order_while_small_and_large_messages_take_turns() {
+    with_ring(async |ring| {
+        for room in [7_000, 64 << 10] {
+            let (socket, mut client) = pair(&ring);
+            let served = spawn_local(echo(socket, room));
+            beside(move || {
+                let lens = [1, 2048, 2049, 100_000, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 8192, 3];
+                for (seed, len) in lens.repeat(5).into_iter().enumerate() {
+                    let (sent, mut back) = (pattern(len, seed), vec![0; len]);
+                    client.write_all(&sent).unwrap();
+                    client.read_exact(&mut back).unwrap();
+                    assert!(back == sent, "message {seed} of {len} bytes");
+                }
+            })
+            .await;
+            served.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn more_sockets_than_buffers_and_places_in_the_queue_are_all_served() {
+    with_ring(async |ring| {
+        let (sockets, mut clients): (Vec<_>, Vec<_>) = (0..400).map(|_| pair(&ring)).unzip();
+        let served: Vec<_> =
+            sockets.into_iter().map(|socket| spawn_local(echo(socket, 16 << 10))).collect();
+        for round in 0..3 {
+            // The ring stands still meanwhile, so everything arrives at once.
+            for (number, client) in clients.iter_mut().enumerate() {
+                client.write_all(&pattern(5000, round + number)).unwrap();
+            }
+            clients = beside(move || {
+                for (number, client) in clients.iter_mut().enumerate() {
+                    let mut back = vec![0; 5000];
+                    client.read_exact(&mut back).unwrap();
+                    assert!(back == pattern(5000, round + number), "client {number}");
+                }
+                clients
+            })
+            .await;
+        }
+        drop(clients);
+        for task in served {
+            task.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_full_socket_is_waited_for() {
+    with_ring(async |ring| {
+        let (socket, mut client) = pair(&ring);
+        let (piece, mut written) = (pattern(16 << 10, 0), 0);
+        while let Ok(count) = socket.write_in_round(&piece).await {
+            written += count;
+        }
+        let reader = spawn_local(beside(move || io::copy(&mut client, &mut io::sink()).unwrap()));
+        poll_fn(|context| socket.poll_writable(context)).await;
+        written += socket.try_write(b"more").unwrap();
+        drop(socket);
+        assert_eq!(reader.await.unwrap(), written as u64);
+    });
+}
+
+#[test]
+fn a_socket_that_is_not_read_stops_receiving_and_leaves_with_what_it_has() {
+    with_ring(async |ring| {
+        let (socket, mut client) = pair(&ring);
+        client.write_all(b"first").unwrap();
+        assert_eq!(read(&socket, 100).await, b"first");
+        client.set_nonblocking(true).unwrap();
+        let (all, mut written) = (pattern(16 << 20, 0), 0);
+        for _ in 0..200 {
+            written += client.write(&all[written..]).unwrap_or(0);
+            yield_now().await;
+        }
+        client.shutdown(Shutdown::Write).unwrap();
+        let (mut stream, mut received) = socket.leave().await;
+        assert!((1..=1 << 20).contains(&received.len()), "{} bytes were kept", received.len());
+        stream.set_nonblocking(false).unwrap();
+        stream.read_to_end(&mut received).unwrap();
+        assert!(received == all[..written]);
+    });
+}
+
+#[test]
+fn a_socket_that_is_dropped_is_closed_although_the_kernel_waited_for_it() {
+    with_ring(async |ring| {
+        let (socket, mut client) = pair(&ring);
+        client.write_all(b"x").unwrap();
+        assert_eq!(read(&socket, 100).await, b"x");
+        drop(socket);
+        assert_eq!(beside(move || client.read(&mut [0]).unwrap()).await, 0);
+    });
+}
