@@ -1,8 +1,11 @@
 """`make monitoring`: a real Prometheus (Debian's package `prometheus`) reads a cluster of 3 + 3. Every expression of
 every dashboard has data; after each fault the alert fires that is meant for it, and no other."""
 
+import contextlib
 import json
+import os
 import pathlib
+import socket
 import subprocess
 import threading
 import time
@@ -57,9 +60,30 @@ class Prometheus:
         return {labels["alertname"].removeprefix("Slotward")
                 for labels, _ in self.query('ALERTS{alertstate="firing"}')}
 
+    def wait_for(self, wanted, what):
+        """Waits until these alerts fire, and no other has. Prints how long that took."""
+        begun, seen = time.monotonic(), set()
+
+        def fire():
+            seen.update(self.firing())
+            return wanted <= seen
+        eventually(fire, f"{wanted} after {what}", 180)
+        print(f"\n{what}: {', '.join(sorted(wanted))} after {time.monotonic() - begun:.0f} s", end="")
+        assert seen == wanted, f"{what}: {seen}"
+
     def stop(self):
         self.process.terminate()
         self.process.wait(30)
+
+
+def open_http_ports(nodes, sentinels):
+    """Gives each of them an HTTP port: {job: ports}."""
+    ports = {"slotward-nodes": [], "slotward-sentinels": []}
+    for job, processes in zip(ports, (nodes, sentinels)):
+        for process in processes:
+            ports[job].append(free_port())
+            process.command += ["--http-port", str(ports[job][-1])]
+    return ports
 
 
 @pytest.fixture(scope="module")
@@ -67,12 +91,7 @@ def watched(tmp_path_factory):
     """A cluster under some load, and the Prometheus that watches it."""
     folder = tmp_path_factory.mktemp("monitoring")
     cluster = harness.Cluster(folder, options=("--maxmemory", "1gb", "--enable-debug-command", "yes"))
-    ports = {"slotward-nodes": [], "slotward-sentinels": []}
-    for job, processes in zip(ports, (cluster.nodes, cluster.sentinels)):
-        for process in processes:
-            ports[job].append(free_port())
-            process.command += ["--http-port", str(ports[job][-1])]
-            process.http_port = ports[job][-1]
+    ports = open_http_ports(cluster.nodes, cluster.sentinels)
     prometheus, done = None, threading.Event()
 
     def work():
@@ -123,19 +142,11 @@ def test_a_healthy_cluster_is_silent_and_each_fault_has_its_alert(watched):
     assert prometheus.firing() == set()
 
     def story(what, want, begin, end):
-        """Begins a fault, waits for the alert, ends it, waits for silence. Prints how long that took."""
-        begun = time.monotonic()
+        """Begins a fault, waits for the alert, ends it, waits for silence."""
         begin()
-        seen = set()
-
-        def fires():
-            seen.update(prometheus.firing())
-            return want in seen
-        eventually(fires, f"{want} after {what}", 180)
-        print(f"\n{what}: {want} after {time.monotonic() - begun:.0f} s", end="")
+        prometheus.wait_for({want}, what)
         end()
         eventually(lambda: not prometheus.firing(), f"silence after {what}", 400)
-        assert seen == {want}, f"{what}: {seen}"
 
     replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
     story("a killed replica", "NodeDown", replica.kill, replica.start)
@@ -144,3 +155,75 @@ def test_a_healthy_cluster_is_silent_and_each_fault_has_its_alert(watched):
     most = cluster.sentinels[1:]
     story("two killed sentinels", "NoLeader", lambda: [one.kill() for one in most],
           lambda: [one.start() for one in most])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
+def test_a_full_disk_has_its_alerts(tmp_path):
+    node = harness.node(tmp_path, "--appendonly", "yes")
+    with contextlib.ExitStack() as ending:
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", node.folder], check=True)
+        ending.callback(subprocess.run, ["umount", node.folder], check=True)
+        ports = open_http_ports([node], [])
+        ending.callback(node.start().kill)
+        prometheus = Prometheus(tmp_path, ports)
+        ending.callback(prometheus.stop)
+        assert prometheus.firing() == set()
+        with pytest.raises(harness.redis.ResponseError, match="MISCONF"):
+            for _ in range(1000):
+                node.call("SET", "key", "x" * 100_000)
+        # Clients that are refused are what a full disk leads to.
+        prometheus.wait_for({"DiskFails", "WritesRefused"}, "a full disk")
+
+
+class SlowLink:
+    """A port that leads to another. Each connection brings back at most so many bytes a second."""
+
+    def __init__(self, target, bytes_per_second):
+        self.port = free_port()
+        self.listener = socket.create_server((HOST, self.port))
+        threading.Thread(target=self._accept, args=(target, bytes_per_second), daemon=True).start()
+
+    def _accept(self, target, bytes_per_second):
+        while self.listener.fileno() >= 0:
+            with contextlib.suppress(OSError):
+                near = self.listener.accept()[0]
+                far = socket.create_connection((HOST, target))
+                for ends in [(near, far, float("inf")), (far, near, bytes_per_second)]:
+                    threading.Thread(target=self._carry, args=ends, daemon=True).start()
+
+    @staticmethod
+    def _carry(source, sink, bytes_per_second):
+        with contextlib.suppress(OSError), source, sink:
+            while piece := source.recv(4096):
+                sink.sendall(piece)
+                time.sleep(len(piece) / bytes_per_second)
+
+
+def test_a_replica_behind_a_slow_link_has_its_alert(tmp_path):
+    group = harness.PlainGroup(tmp_path, nodes=2)
+    master, replica = group.nodes
+    link = SlowLink(master.port, 20_000)
+    master.command += ["--announce-port", str(link.port)]
+    ports, done = open_http_ports(group.nodes, group.sentinels), threading.Event()
+
+    def write():
+        client = master.client()
+        while not done.wait(0.5):
+            client.set("key", "x" * 20_000)
+
+    with contextlib.ExitStack() as ending:
+        ending.callback(link.listener.close)
+        ending.callback(group.kill)
+        for process in [*group.sentinels, master]:
+            process.start()
+        eventually(lambda: master.call("SET", "key", "value"), "a master")
+        replica.start()
+        eventually(lambda: replica.call("GET", "key"), "a replica")
+        prometheus = Prometheus(tmp_path, ports)
+        ending.callback(prometheus.stop)
+        assert prometheus.firing() == set()
+        writer = threading.Thread(target=write)
+        writer.start()
+        ending.callback(writer.join)
+        ending.callback(done.set)
+        prometheus.wait_for({"ReplicaLags"}, "a link that carries half of the writes")

@@ -2,9 +2,8 @@
 
 use slotward_types::{Millis, ReplOffset};
 
-/// For how long the shortest way of a stamp is remembered, once or twice: clocks drift apart meanwhile, by a
-/// few milliseconds at most.
-const MEMORY: Millis = Millis(10_000);
+/// Clocks drift apart by at most one part in so many. Stamps that come later than that explains were held up.
+const DRIFT: u64 = 1000;
 
 /// What the master's stamps tell of the age of a replica's data.
 ///
@@ -15,20 +14,21 @@ const MEMORY: Millis = Millis(10_000);
 pub struct Freshness {
     /// The stamp whose log end has not been applied yet.
     awaited: Option<(u64, ReplOffset)>,
-    /// The least that our clock was ahead when a stamp came: in this stretch of time and in the one before.
-    least: [Option<i64>; 2],
-    since: Millis,
+    /// How far our clock was ahead when the stamp with the shortest way came, and when that was.
+    shortest: Option<(i64, Millis)>,
+    /// How far our clock is ahead at most, as of the last stamp.
+    ahead: i64,
 }
 
 impl Freshness {
     /// At `now`, a stamp came: its master's clock, and the end of its log then.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
         let ahead = now.0 as i64 - sent as i64;
-        if self.least[0].is_none() || now.since(self.since) >= MEMORY {
-            self.least = [Some(ahead), self.least[0]];
-            self.since = now;
+        let drifted = self.shortest.map(|(then, at)| then + (now.since(at).0 / DRIFT) as i64);
+        self.ahead = drifted.map_or(ahead, |drifted| drifted.min(ahead));
+        if self.ahead == ahead {
+            self.shortest = Some((ahead, now));
         }
-        self.least[0] = self.least[0].min(Some(ahead));
         self.awaited.get_or_insert((sent, log_end));
     }
 
@@ -36,8 +36,7 @@ impl Freshness {
     /// certain, if that is news.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
         let (sent, _) = self.awaited.take_if(|(_, log_end)| *log_end <= end)?;
-        let ahead = self.least.iter().flatten().min()?;
-        Some(Millis((sent as i64 + ahead).max(0) as u64))
+        Some(Millis((sent as i64 + self.ahead).max(0) as u64))
     }
 }
 
@@ -55,13 +54,24 @@ mod tests {
             // The first of the two is still awaited.
             (6_202, 1_200, 30, 20, Some(6_101)),
             (6_302, 1_300, 40, 45, Some(6_301)),
-            // We stood still for a minute: this lay in the socket.
-            (66_302, 1_400, 50, 50, Some(6_401)),
-            (66_303, 61_300, 50, 50, Some(66_301)),
+            // We stood still for a minute: this lay in the socket. Clocks may have drifted by 60.
+            (66_302, 1_400, 50, 50, Some(6_461)),
+            (66_303, 61_300, 50, 50, Some(66_303)),
         ] {
             fresh.on_stamp(Millis(now), sent, ReplOffset(end));
             assert_eq!(fresh.on_applied(ReplOffset(applied)), want.map(Millis), "at {now}");
         }
         assert_eq!(fresh.on_applied(ReplOffset(99)), None, "no news");
+    }
+
+    #[test]
+    fn a_delay_that_grows_is_not_taken_for_drift() {
+        let mut fresh = Freshness::default();
+        // The link carries half of what is written, for two minutes.
+        for now in (0..=120_000).step_by(200) {
+            fresh.on_stamp(Millis(now), now / 2, ReplOffset(now));
+            let as_of = fresh.on_applied(ReplOffset(now)).expect("it has applied what came");
+            assert!(as_of.0 - now / 2 <= 120, "at {now} it claims the data of {as_of:?}");
+        }
     }
 }
