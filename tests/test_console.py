@@ -1,16 +1,17 @@
 """The console in a browser, on a real cluster: what a newcomer does, names with markup, dark and narrow screens."""
 
+import dataclasses
 import json
 import os
-import shutil
-import tempfile
+import re
+import signal
 import urllib.request
 
 import pytest
 import redis
 
 from browser import assert_accessible, browser
-from harness import BINARY, HOST, ROOT, Cluster, Process, eventually, free_port, redis_cli
+from harness import BINARY, HOST, ROOT, Process, eventually, free_port, free_ports, redis_cli, run_binary
 
 MARKUP = "<img src=x onerror=alert(1)>"
 VIEWS = ["topology", "live", "timeline", "slots", "keys", "keys?key=user:1", "keys?key=motd", "search", "commands",
@@ -21,20 +22,11 @@ SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", 
 PICTURES = {"topology": "topology", "keys": "keys?pattern=user&key=user:1", "timeline": "timeline"}
 
 
-class Console(Process):
-    """`slotward console` for a cluster."""
+class Console:
+    """The console at this address."""
 
-    def __init__(self, cluster, folder):
-        port = free_port()
-        seeds = ",".join(node.address for node in cluster.nodes)
-        command = [BINARY, "console", "--cluster", seeds, "--listen", f"{HOST}:{port}"]
-        # PAGE=crates/console/page: who writes the page need not build.
-        if "PAGE" in os.environ:
-            command += ["--page", ROOT / os.environ["PAGE"]]
-        super().__init__(command, port, folder)
-        self.url = f"http://{HOST}:{port}/console/"
-
-    def wait_ready(self):
+    def __init__(self, url):
+        self.url = url
         eventually(lambda: self.ask("cluster")["state"] == "ok", "the console to see the cluster")
 
     def ask(self, path):
@@ -42,27 +34,42 @@ class Console(Process):
             return json.load(answer)
 
 
+@dataclasses.dataclass
+class Cluster:
+    """What `make up` starts: the ports of its nodes, and the console whose address it prints."""
+
+    ports: list[int]
+    console_url: str
+
+
 @pytest.fixture(scope="module")
-def cluster():
-    folder = tempfile.mkdtemp(prefix="slotward-test-")
-    cluster = Cluster(folder)
+def cluster(tmp_path_factory):
+    ports, sentinel_port = free_ports(6), free_ports(3)[0]
+    layout = ["--dir", tmp_path_factory.mktemp("console"), "--port", ports[0], "--sentinel-port", sentinel_port]
     try:
-        cluster.start()
-        cluster.create()
+        status, out, err = run_binary("cluster", "up", *layout)
+        assert status == 0, out + err
+        cluster = Cluster(ports, re.search(r"Console: +(http://\S+)", out)[1])
         fill(cluster)
         yield cluster
     finally:
-        cluster.kill()
-        shutil.rmtree(folder, ignore_errors=True)
+        run_binary("cluster", "down", *layout)
 
 
 @pytest.fixture(scope="module")
-def console(cluster):
-    console = Console(cluster, os.path.join(cluster.folder, "console"))
+def console(cluster, tmp_path_factory):
+    if "PAGE" not in os.environ:
+        yield Console(cluster.console_url)
+        return
+    # PAGE=crates/console/page: who writes the page need not build.
+    port = free_port()
+    command = [BINARY, "console", "--cluster", f"{HOST}:{cluster.ports[0]}", "--listen", f"{HOST}:{port}",
+               "--page", ROOT / os.environ["PAGE"]]
+    process = Process(command, port, tmp_path_factory.mktemp("page")).start(wait=False)
     try:
-        yield console.start()
+        yield Console(f"http://{HOST}:{port}/console/")
     finally:
-        console.kill()
+        process.kill()
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +80,7 @@ def chromium():
 
 def run(cluster, *words):
     """A command where its key is."""
-    return redis_cli("-c", "-p", cluster.nodes[0].port, *words).strip()
+    return redis_cli("-c", "-p", cluster.ports[0], *words).strip()
 
 
 def show(page, console, view):
@@ -86,7 +93,7 @@ def show(page, console, view):
 def fill(cluster):
     """Somebody's shop."""
     people = ["Ann Archer", "Bob Baker", "Cleo Carter", "Dora Dean", "Emil Ebert", "Fay Fisher"]
-    client = redis.RedisCluster(HOST, cluster.nodes[0].port, decode_responses=True)
+    client = redis.RedisCluster(HOST, cluster.ports[0], decode_responses=True)
     for at, name in enumerate(people, 1):
         mail = f"{name.split()[0].lower()}@example.com"
         client.hset(f"user:{at}", mapping={"name": name, "email": mail, "plan": "pro", "visits": at * 17})
@@ -105,13 +112,13 @@ def test_a_newcomer_sees_the_cluster_and_changes_a_key(console, cluster, chromiu
         page.goto(console.url)
         for shard in ["Shard 1", "Shard 2", "Shard 3"]:
             page.get_by_text(shard, exact=True).wait_for()
-        for node in cluster.nodes:
-            page.get_by_role("link", name=node.address).wait_for()
+        for port in cluster.ports:
+            page.get_by_role("link", name=f"{HOST}:{port}").wait_for()
         page.get_by_role("link", name="Keys", exact=True).click()
         search = page.get_by_role("searchbox")
         search.fill("user")
         search.press("Enter")
-        page.get_by_role("treeitem", name="user:2").click()
+        page.get_by_role("treeitem", name="user:2").get_by_text("hash").click()
         page.get_by_role("cell", name="Bob Baker").click()
         page.get_by_role("textbox", name="Value").fill("Bob Baxter")
         # It says what it will do, and that nothing was allowed so far.
@@ -171,12 +178,14 @@ def test_slots_move_by_the_map(console, chromium):
 
 def test_a_master_dies_and_its_replacement_is_on_the_timeline(console, cluster, chromium):
     seen = console.ask("cluster")
-    master = next(node for node in seen["nodes"] if node["id"] == seen["shards"][0]["master"])
+    # Not the node that serves the page.
+    master = next(node for node in seen["nodes"]
+                  if node["role"] == "master" and node["address"] != f"{HOST}:{cluster.ports[0]}")
     replica = next(node for node in seen["nodes"] if node["shard"] == master["shard"] and node["role"] == "replica")
     with chromium.page() as page:
         page.goto(console.url)
         page.get_by_role("link", name=master["address"]).wait_for()
-        cluster.node_at(master["address"].rsplit(":", 1)[1]).kill()
+        os.kill(redis.Redis.from_url(f"redis://{master['address']}").info("server")["process_id"], signal.SIGKILL)
         page.get_by_text(f"{master['address']} does not answer.").wait_for()
         page.get_by_role("link", name="Timeline").click()
         page.get_by_role("heading", name=f"{replica['address']} took over").wait_for()

@@ -194,6 +194,13 @@ def test_keys_of_all_masters_come_in_pages(page, shared_cluster):
     assert one["slot"] == int(harness.redis_cli("-p", shared_cluster.nodes[0].port, "CLUSTER", "KEYSLOT", MARKUP))
     told = page.post("keys", {"pattern": "many:1?", "type": "string"})
     assert len(told["keys"]) == 10
+    for node in shared_cluster.nodes:
+        node.call("CONFIG", "RESETSTAT")
+    names = [key["name"] for key in page.post("keys", {})["keys"]]
+    assert not any("cmdstat_type" in node.info("commandstats") for node in shared_cluster.nodes), "a page is a SCAN"
+    facts = page.post("key-facts", {"names": [*names, "absent"]})["keys"]
+    assert sorted(key["name"] for key in facts if key["type"]) == sorted(names)
+    page.post("key-facts", {"names": ["x"] * 1001}, want=400)
     stats = [node.info("commandstats") for node in shared_cluster.nodes]
     assert not any("cmdstat_keys" in told for told in stats), "nothing is asked that stops a node"
 

@@ -62,6 +62,7 @@ def test_slots_go_there_and_back_under_writes(cluster):
         ended = has_ended(giver)
         assert ended["slot_ranges"] == f"{first}-{last}" and ended["operation"] == "EXPORT"
         assert has_ended(taker)["operation"] == "IMPORT"
+        assert 100 < ended["keys_done"] <= ended["keys_total"] < 2 * ended["keys_done"]
         eventually(lambda: cluster.master_of("{a}") is taker, "everybody to know")
         enough = len(writers.acknowledged[0]) + 200
         eventually(lambda: len(writers.acknowledged[0]) > min(enough, 1000), "more writes")

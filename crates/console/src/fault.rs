@@ -25,7 +25,7 @@ pub(crate) enum Fault {
     /// A node does not answer, or answers with an error.
     Node(String),
     /// Everything there is to say.
-    Told(Box<Response>),
+    Http(Box<Response>),
 }
 
 impl Fault {
@@ -51,7 +51,7 @@ impl Fault {
             Fault::Wait(seconds) => {
                 format!("too many wrong log-ins: try again in {seconds} seconds")
             }
-            Fault::Told(response) => String::from_utf8_lossy(&response.body).trim().to_owned(),
+            Fault::Http(response) => String::from_utf8_lossy(&response.body).trim().to_owned(),
         }
     }
 
@@ -73,7 +73,7 @@ impl Fault {
             }
             Fault::Wait(_) => Status::TOO_MANY_REQUESTS,
             Fault::Node(_) => Status::BAD_GATEWAY,
-            Fault::Told(response) => response.status,
+            Fault::Http(response) => response.status,
         };
         let response = answer(&body).numbered(status);
         match self {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::fault::Fault;
 
 /// A connection to a node.
-pub(crate) type Link = RespClient<Wire>;
+pub(crate) type NodeClient = RespClient<Wire>;
 
 /// How long making a connection may take. Nodes that are gone are not waited for any longer.
 const CONNECTING: Duration = Duration::from_millis(1500);
@@ -68,7 +68,7 @@ impl Security {
     }
 
     /// Connects to whoever is there.
-    pub(crate) async fn connect(&self, address: &Address) -> io::Result<Link> {
+    pub(crate) async fn connect(&self, address: &Address) -> io::Result<NodeClient> {
         let (host, port) = (&address.host, address.port);
         let connecting = async {
             match self {
@@ -86,7 +86,7 @@ impl Security {
         &self,
         address: &Address,
         user: Option<&Credentials>,
-    ) -> Result<Link, Fault> {
+    ) -> Result<NodeClient, Fault> {
         let silent = |error: io::Error| {
             Fault::Node(format!("{address} cannot be reached: {}", Fault::from(error).text()))
         };

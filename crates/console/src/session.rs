@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use slotward_http::Credentials;
 
 use crate::cluster::Cluster;
-use crate::link::{Address, Link};
+use crate::link::{Address, NodeClient};
 
 /// After so long without a request a session ends.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -26,7 +26,7 @@ pub(crate) struct Session {
     pub(crate) login: Option<Credentials>,
     may_change: AtomicBool,
     used: Mutex<Instant>,
-    links: Mutex<Vec<(Address, Link, Instant)>>,
+    links: Mutex<Vec<(Address, NodeClient, Instant)>>,
     /// What was last found out, and when. Whoever comes meanwhile waits and does not ask again.
     pub(crate) cluster: tokio::sync::Mutex<Option<(Instant, Arc<Cluster>)>>,
     /// How many keys there were in all, and when.
@@ -62,7 +62,7 @@ impl Session {
     }
 
     /// A connection to this node that is kept.
-    pub(crate) fn take_link(&self, to: &Address) -> Option<Link> {
+    pub(crate) fn take_link(&self, to: &Address) -> Option<NodeClient> {
         let mut links = lock(&self.links);
         links.retain(|(.., since)| since.elapsed() < LINK_IDLE_MAX);
         let at = links.iter().rposition(|(address, ..)| address == to)?;
@@ -70,7 +70,7 @@ impl Session {
     }
 
     /// Keeps a connection on which all is as at its beginning.
-    pub(crate) fn keep_link(&self, to: &Address, link: Link) {
+    pub(crate) fn keep_link(&self, to: &Address, link: NodeClient) {
         let mut links = lock(&self.links);
         if links.len() >= LINKS_MAX {
             links.remove(0);

@@ -15,7 +15,7 @@ use crate::commands::Commands;
 use crate::console::Shared;
 use crate::fault::Fault;
 use crate::info::Info;
-use crate::link::{Address, Link, PATIENCE};
+use crate::link::{Address, NodeClient, PATIENCE};
 use crate::session::Session;
 
 /// How long it counts what was found out of the cluster.
@@ -33,7 +33,7 @@ pub(crate) struct Visitor {
 }
 
 /// What each of several nodes said.
-pub(crate) type Told<T> = Vec<(Node, Result<T, Fault>)>;
+pub(crate) type Answers<T> = Vec<(Node, Result<T, Fault>)>;
 
 impl Visitor {
     /// Connects to the first node that answers. Tells which.
@@ -128,7 +128,7 @@ impl Visitor {
     }
 
     /// A connection to this node.
-    pub(crate) async fn link(&self, address: &Address) -> Result<Link, Fault> {
+    pub(crate) async fn link(&self, address: &Address) -> Result<NodeClient, Fault> {
         while let Some(link) = self.session.take_link(address) {
             // Nothing is expected: whatever can be read is the end of the connection.
             let mut byte = [0];
@@ -215,7 +215,7 @@ impl Visitor {
     }
 
     /// Asks many nodes, some at a time, and waits for none of them long.
-    pub(crate) async fn of_each<T, A, F>(&self, nodes: Vec<Node>, ask: F) -> Told<T>
+    pub(crate) async fn of_each<T, A, F>(&self, nodes: Vec<Node>, ask: F) -> Answers<T>
     where
         T: Send + 'static,
         A: Future<Output = Result<T, Fault>> + Send + 'static,

@@ -2,8 +2,10 @@
 
 import { refresh } from '../parts/refresh.js';
 import { post } from './api.js';
+import { toId } from './bytes.js';
 import { KeyTree } from './tree.js';
 
+/** @typedef {import('./types.js').KeyRow} KeyRow */
 /** @typedef {{pattern: string, type: string, separator: string, sizes: boolean}} Wanted */
 
 /** More keys than that are no help to anybody, and the browser would grow slow. */
@@ -22,6 +24,9 @@ export class Reading {
   /** @type {string?} */
   #cursor = '';
   #stop = new AbortController();
+  /** Keys whose type has been asked for. @type {WeakSet<KeyRow>} */
+  #asked = new WeakSet();
+  #asking = false;
 
   /** @param {Wanted} wanted */
   constructor(wanted) {
@@ -72,6 +77,28 @@ export class Reading {
       if (!signal.aborted) this.problem = error;
     }
     this.running = false;
+    refresh();
+  }
+
+  /**
+   * Asks for type and end of keys that have come onto the screen. While somebody scrolls, one question is under way.
+   *
+   * @param {KeyRow[]} seen
+   */
+  async describe(seen) {
+    const unknown = seen.filter((key) => !key.type && !this.#asked.has(key));
+    if (this.#asking || !unknown.length) return;
+    this.#asking = true;
+    for (const key of unknown) this.#asked.add(key);
+    try {
+      /** @type {{keys: KeyRow[]}} */
+      const { keys } = await post('key-facts', { names: unknown.map((key) => key.name) });
+      const facts = new Map(keys.map((key) => [toId(key.name), key]));
+      for (const key of unknown) Object.assign(key, facts.get(toId(key.name)));
+    } catch (error) {
+      this.problem = error;
+    }
+    this.#asking = false;
     refresh();
   }
 

@@ -66,7 +66,7 @@
  *
  * @typedef {{atMs: number, nodes: Record<string, NodeLoad>}} Sample
  *
- * @typedef {{name: Bytes, type: string, ttlMs: number?, bytes?: number?, slot?: number}} KeyRow
+ * @typedef {{name: Bytes, type?: string, ttlMs?: number?, bytes?: number?, slot?: number}} KeyRow
  * @typedef {{cursor: string?, keys: KeyRow[], total: number, scanned?: number}} KeyPage
  *
  * @typedef {object} Value

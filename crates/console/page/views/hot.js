@@ -19,7 +19,7 @@ import { Table } from '../parts/table.js';
 const LOOK = ['HOTKEYS', 'START', 'METRICS', '2', 'CPU', 'NET', 'DURATION', '60'];
 const EVERY_MS = 3000;
 
-export class Hot {
+export class HotKeys {
   /** @type {Asked<{keys: HotKey[], tracking?: boolean, missing?: any[]}>} */
   #keys = new Asked('hot keys', () => get('hot-keys'));
   #most = 1;

@@ -92,7 +92,7 @@ const fields = (pairs) => pairs.map(([name, value]) => html`<span class="pair mo
  *
  * @param {() => Promise<void>} call
  */
-const aside = (call) => (/** @type {Event} */ event) => {
+const withinRow = (call) => (/** @type {Event} */ event) => {
   event.stopPropagation();
   void call();
 };
@@ -109,12 +109,12 @@ export class ItemsView {
       title: 'Expires in',
       by: ({ item }) => item[2],
       spare: true,
-      cell: (item) => html`<button class="quiet small" @click=${aside(() => this.#expire(item))}>${item.item[2] ? duration(item.item[2]) : 'never'}</button>`,
+      cell: (item) => html`<button class="quiet small" @click=${withinRow(() => this.#expire(item))}>${item.item[2] ? duration(item.item[2]) : 'never'}</button>`,
     }] : [];
     this.table = new Table('Value', [...this.kind.columns, ...expiry, {
       title: '',
       cell: (item) => html`<button class="quiet icon small danger" aria-label=${`Remove this ${this.kind.one}`} title="Remove"
-        @click=${aside(() => this.#remove(item))}>${sign('remove')}</button>`,
+        @click=${withinRow(() => this.#remove(item))}>${sign('remove')}</button>`,
     }], { onRow: (item) => void this.#open(item) });
   }
 

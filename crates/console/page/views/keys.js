@@ -155,16 +155,18 @@ export class Keys {
   }
 
   /** @param {Reading} reading */
-  #tree({ wanted }) {
+  #tree(reading) {
     const lines = this.#lines();
     const height = matchMedia('(max-width: 760px)').matches ? 36 : 28;
     const first = Math.max(0, Math.floor(this.#top / height) - BEYOND);
     const last = Math.min(lines.length, Math.ceil((this.#top + this.#height) / height) + BEYOND);
+    const seen = lines.slice(first, last);
+    void reading.describe(seen.flatMap((line) => line.key ?? []));
     return html`
       <div class="tree" role="tree" aria-label="Keys" tabindex="0" @keydown=${this.#keys}
         @scroll=${(/** @type {any} */ event) => { this.#top = event.currentTarget.scrollTop; this.#height = event.currentTarget.clientHeight; refresh(); }}>
         <div role="presentation" .style=${`height: ${lines.length * height}px; padding-top: ${first * height}px`}>
-          ${lines.slice(first, last).map((line, at) => this.#line(line, first + at, wanted.sizes))}
+          ${seen.map((line, at) => this.#line(line, first + at, reading.wanted.sizes))}
         </div>
       </div>`;
   }
@@ -184,10 +186,11 @@ export class Keys {
     }
     const { key } = line;
     const id = toId(key.name);
+    const type = typeName(key.type ?? '');
     return html`
       <a class="line" role="treeitem" tabindex="-1" data-index=${index} aria-level=${line.depth + 1} aria-selected=${id === this.#value?.id}
         .style=${inset} href=${this.#linkTo(id)}>
-        <span class="type" data-type=${typeName(key.type)}>${typeName(key.type)}</span><span class="one-line mono">${toLine(key.name) || '(empty name)'}</span>
+        <span class="type" data-type=${type}>${type}</span><span class="one-line mono">${toLine(key.name) || '(empty name)'}</span>
         ${key.ttlMs ? html`<small title="Expires in ${duration(key.ttlMs)}">${duration(key.ttlMs)}</small>` : nothing}
         ${sizes ? html`<small>${size(key.bytes)}</small>` : nothing}
       </a>`;

@@ -17,6 +17,6 @@ export const moves = (moves) => (moves.length ? html`
         <p><strong>${shardName(move.from)} → ${shardName(move.to)}</strong>
           <span class="one-line muted">slots ${slotsOf(move.slots)}</span>
           <span class="muted">${move.state}${move.startedMs ? html`, begun ${since(move.startedMs)}` : nothing}</span></p>
-        ${progress('Keys', move.keysDone ?? 0, move.keysTotal)}
+        ${move.keysTotal ? progress('Keys', move.keysDone ?? 0, move.keysTotal) : nothing}
       </div>`)}
   </section>` : nothing);

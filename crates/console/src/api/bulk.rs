@@ -36,7 +36,7 @@ pub(super) async fn delete(asked: &Asked<'_>) -> Result<Response, Fault> {
     let visitor = asked.visitor.clone();
     let total = super::command::whole_size(&visitor).await?;
     let (events, response) =
-        visitor.console.streams.open().map_err(|told| Fault::Told(Box::new(told)))?;
+        visitor.console.streams.open().map_err(|told| Fault::Http(Box::new(told)))?;
     tokio::spawn(async move {
         let walk = Walk { visitor, wanted, only_counts, total, found: 0, deleted: 0, scanned: 0 };
         let (event, text) = match walk.run(&events).await {

@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Mode, Node};
 use crate::fault::{Fault, answer};
 use crate::info::Info;
 use crate::live::pairs;
-use crate::visitor::{Told, Visitor};
+use crate::visitor::{Answers, Visitor};
 
 /// Tells all of it.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
@@ -52,19 +52,23 @@ fn moves(cluster: &Cluster, told: &Value) -> Vec<Json> {
         };
         let slots: Vec<(u16, u16)> = text("slot_ranges")?.split(' ').filter_map(range).collect();
         (text("operation")? == "EXPORT" && !has_ended).then_some(())?;
-        Some(json!({
+        // Valkey does not count them.
+        let keys = |name| field(name).and_then(Value::as_integer);
+        Some(known(json!({
             "id": text("name")?,
             "from": shard("source_node"),
             "to": shard("target_node"),
             "slots": slots,
             "state": text("state")?,
             "startedMs": field("create_time")?.as_integer()? * 1000,
-        }))
+            "keysDone": keys("keys_done"),
+            "keysTotal": keys("keys_total"),
+        })))
     };
     told.as_array().unwrap_or_default().iter().filter_map(of_one).collect()
 }
 
-fn document(cluster: &Cluster, told: &Told<Info>, moving: &[Value]) -> Json {
+fn document(cluster: &Cluster, told: &Answers<Info>, moving: &[Value]) -> Json {
     let mode = match cluster.mode {
         Mode::Cluster => "cluster",
         Mode::Group => "group",
@@ -97,7 +101,7 @@ fn document(cluster: &Cluster, told: &Told<Info>, moving: &[Value]) -> Json {
     }))
 }
 
-fn node(node: &Node, info: &Result<Info, Fault>, all: &Told<Info>) -> Json {
+fn node(node: &Node, info: &Result<Info, Fault>, all: &Answers<Info>) -> Json {
     let mut document = json!({
         "id": node.id,
         "address": node.address.to_string(),
@@ -138,7 +142,7 @@ fn node(node: &Node, info: &Result<Info, Fault>, all: &Told<Info>) -> Json {
 }
 
 /// How much a replica lacks, where no sentinel tells it.
-fn lag(node: &Node, info: &Info, all: &Told<Info>) -> Option<u64> {
+fn lag(node: &Node, info: &Info, all: &Answers<Info>) -> Option<u64> {
     let master = all.iter().find(|(one, _)| one.is_master && one.shard == node.shard)?;
     let end = master.1.as_ref().ok()?.number("master_repl_offset")?;
     Some(end.saturating_sub(info.number("slave_repl_offset")?))
@@ -188,14 +192,14 @@ mod tests {
         let cluster = Cluster::of_master(&Info(master.to_owned()), &address);
         let replica = "master_link_status:up\r\nslave_repl_offset:90\r\nused_memory:7\r\n";
         let infos = [Ok(Info(master.to_owned())), Ok(Info(replica.to_owned()))];
-        let told: Told<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
+        let told: Answers<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
         let all = document(&cluster, &told, &[]);
         assert_eq!((&all["mode"], &all["state"]), (&json!("group"), &json!("ok")));
         assert_eq!(all["nodes"][1]["lagBytes"], 10);
         assert_eq!(all["nodes"][1]["memory"], 7);
         assert!(all["nodes"][0].get("memory").is_none(), "what nobody tells is absent");
         let infos = [Ok(Info(master.to_owned())), Err(Fault::Node("gone".to_owned()))];
-        let told: Told<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
+        let told: Answers<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
         let silent = &document(&cluster, &told, &[])["nodes"][1];
         assert_eq!((&silent["reachable"], &silent["error"]), (&json!(false), &json!("gone")));
     }

@@ -1,5 +1,7 @@
-//! The keys of the whole cluster, page by page. Each page costs the nodes a few steps of `SCAN`.
+//! The keys of the whole cluster, page by page. Each page costs the nodes a few steps of `SCAN`. Types and ends are
+//! asked for apart, and only of the keys that somebody sees.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
@@ -10,7 +12,7 @@ use slotward_types::slot_of;
 use super::{Asked, known};
 use crate::cluster::{Cluster, Mode, Node};
 use crate::fault::{Fault, answer};
-use crate::json::bytes;
+use crate::json::{bytes, to_bytes};
 use crate::visitor::Visitor;
 
 const COUNT_DEFAULT: u64 = 100;
@@ -88,7 +90,7 @@ impl Wanted {
     pub(super) fn read(body: &Json) -> Result<Wanted, Fault> {
         let pattern = match &body["pattern"] {
             Json::Null => None,
-            told => Some(crate::json::to_bytes(told).ok_or_else(|| {
+            told => Some(to_bytes(told).ok_or_else(|| {
                 Fault::Bad("'pattern' has to be a string, or bytes as base64".to_owned())
             })?),
         };
@@ -166,7 +168,10 @@ pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
             Ok(None) => break,
             Ok(Some(step)) => {
                 scanned += looked_at.max(step.keys.len() as u64);
-                keys.extend(describe(visitor, &step, with_sizes).await?);
+                match with_sizes {
+                    true => keys.extend(describe(visitor, &step.node, &step.keys, true).await?),
+                    false => keys.extend(step.keys.iter().map(|key| json!({"name": bytes(key)}))),
+                }
                 cursor = step.next;
             }
             Err((fault @ (Fault::LogIn(_) | Fault::Forbidden(_)), _)) => return Err(fault),
@@ -188,20 +193,44 @@ pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&document))
 }
 
-/// What the list shows of each key.
-async fn describe(visitor: &Visitor, step: &Step, sizes: bool) -> Result<Vec<Json>, Fault> {
+/// Tells what the list shows of the keys that are on the screen. Those that are gone are left out.
+pub(super) async fn facts(asked: &Asked<'_>) -> Result<Response, Fault> {
+    let names = asked.body["names"].as_array().filter(|names| names.len() <= COUNT_MAX as usize);
+    let names: Option<Vec<_>> = names.and_then(|names| names.iter().map(to_bytes).collect());
+    let wrong = || Fault::Bad(format!("'names' has to be a list of at most {COUNT_MAX} keys"));
+    let (names, cluster) = (names.ok_or_else(wrong)?, asked.visitor.cluster().await?);
+    let mut of_node: BTreeMap<&str, (&Node, Vec<Vec<u8>>)> = BTreeMap::new();
+    for name in names {
+        let Ok(owner) = cluster.owner(&name) else { continue };
+        of_node.entry(&owner.id).or_insert_with(|| (owner, Vec::new())).1.push(name);
+    }
+    let mut keys = Vec::new();
+    for (node, names) in of_node.values() {
+        // A node that does not answer takes nothing from the others' keys.
+        keys.extend(describe(&asked.visitor, node, names, false).await.unwrap_or_default());
+    }
+    Ok(answer(&json!({"keys": keys})))
+}
+
+/// Type and end of each key, and perhaps its size.
+async fn describe(
+    visitor: &Visitor,
+    node: &Node,
+    keys: &[Vec<u8>],
+    sizes: bool,
+) -> Result<Vec<Json>, Fault> {
     let each = if sizes { 3 } else { 2 };
-    let commands = step.keys.iter().flat_map(|key| {
+    let commands = keys.iter().flat_map(|key| {
         let all: [Vec<&[u8]>; 3] =
             [vec![b"TYPE", key], vec![b"PTTL", key], vec![b"MEMORY", b"USAGE", key]];
         all.into_iter().take(each)
     });
-    if step.keys.is_empty() {
+    if keys.is_empty() {
         return Ok(Vec::new());
     }
-    let replies = visitor.pipeline(&step.node.address, &commands.collect::<Vec<_>>()).await?;
+    let replies = visitor.pipeline(&node.address, &commands.collect::<Vec<_>>()).await?;
     let cluster = visitor.cluster().await?;
-    let told = step.keys.iter().zip(replies.chunks(each)).filter_map(|(key, replies)| {
+    let told = keys.iter().zip(replies.chunks(each)).filter_map(|(key, replies)| {
         let kind = replies[0].as_str().filter(|kind| *kind != "none")?;
         let slot = (cluster.mode == Mode::Cluster).then(|| slot_of(key).get());
         let bytes_used = replies.get(2).and_then(Value::as_integer);

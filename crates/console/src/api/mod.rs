@@ -35,21 +35,21 @@ struct Asked<'r> {
     body: Json,
 }
 
-type Outcome<'a> = Pin<Box<dyn Future<Output = Result<Response, Fault>> + Send + 'a>>;
+type CallFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Fault>> + Send + 'a>>;
 
 /// Something that can be asked for.
 struct Call {
     /// What stands behind `api/`.
     name: &'static str,
     method: Method,
-    answer: for<'a> fn(&'a Asked<'a>) -> Outcome<'a>,
+    answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>,
 }
 
-const fn get(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> Outcome<'a>) -> Call {
+const fn get(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>) -> Call {
     Call { name, method: Method::GET, answer }
 }
 
-const fn post(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> Outcome<'a>) -> Call {
+const fn post(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>) -> Call {
     Call { name, method: Method::POST, answer }
 }
 
@@ -62,6 +62,7 @@ const CALLS: &[Call] = &[
     post("command", |asked| Box::pin(command::run(asked))),
     post("explain", |asked| Box::pin(command::explain(asked))),
     post("keys", |asked| Box::pin(keys::page(asked))),
+    post("key-facts", |asked| Box::pin(keys::facts(asked))),
     post("key", |asked| Box::pin(key::show(asked))),
     post("delete-by-pattern", |asked| Box::pin(bulk::delete(asked))),
     get("memory", |asked| Box::pin(bulk::memory(asked))),
@@ -111,7 +112,7 @@ pub(crate) async fn answer(
 
 /// The body as JSON.
 async fn read(request: &Request, bytes_max: usize) -> Result<Json, Fault> {
-    let body = request.body(bytes_max).await.map_err(|told| Fault::Told(Box::new(told)))?;
+    let body = request.body(bytes_max).await.map_err(|told| Fault::Http(Box::new(told)))?;
     if body.is_empty() {
         return Ok(Json::Null);
     }

@@ -11,7 +11,7 @@ use crate::cluster::Node;
 use crate::fault::{Fault, answer};
 use crate::json::{bytes, reply};
 use crate::live::pairs;
-use crate::visitor::{Told, Visitor};
+use crate::visitor::{Answers, Visitor};
 
 /// So many slow commands are shown, and of clients so many.
 const SLOW_MAX: usize = 500;
@@ -52,7 +52,7 @@ fn slow(node: &Node, entry: &Value) -> Option<Json> {
 }
 
 /// The nodes that did not answer, and why; null if all did.
-pub(super) fn missing<T>(told: &Told<T>) -> Json {
+pub(super) fn missing<T>(told: &Answers<T>) -> Json {
     let silent = told.iter().filter_map(|(node, told)| Some((node, told.as_ref().err()?)));
     let silent = silent.map(|(node, fault)| json!({"node": node.id, "error": fault.text()}));
     let silent: Vec<Json> = silent.collect();

@@ -9,7 +9,7 @@ use super::{Asked, known};
 use crate::cluster::{Cluster, Node};
 use crate::fault::{Fault, answer};
 use crate::live::pairs;
-use crate::visitor::{Told, Visitor};
+use crate::visitor::{Answers, Visitor};
 
 const COUNT: usize = Slot::COUNT as usize;
 
@@ -55,7 +55,7 @@ async fn amounts(
             told => Ok(stats(&told, metric)),
         }
     };
-    let told: Told<Vec<(usize, i64)>> =
+    let told: Answers<Vec<(usize, i64)>> =
         visitor.of_each(cluster.masters().cloned().collect(), ask).await;
     if let (Some(Err(fault)), true) =
         (told.first().map(|(_, told)| told), told.iter().all(|(_, told)| told.is_err()))

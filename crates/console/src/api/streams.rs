@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{Asked, known};
 use crate::fault::Fault;
 use crate::json::bytes;
-use crate::link::Link;
+use crate::link::NodeClient;
 
 /// How long commands are shown.
 const MONITOR_SECONDS_DEFAULT: u64 = 10;
@@ -22,7 +22,7 @@ const SUBSCRIPTION: Duration = Duration::from_secs(600);
 const CHANNELS_MAX: usize = 100;
 
 fn open(asked: &Asked<'_>) -> Result<(Events, Response), Fault> {
-    asked.visitor.console.streams.open().map_err(|told| Fault::Told(Box::new(told)))
+    asked.visitor.console.streams.open().map_err(|told| Fault::Http(Box::new(told)))
 }
 
 /// What all nodes do, every second.
@@ -81,7 +81,7 @@ pub(super) async fn monitor(asked: &Asked<'_>) -> Result<Response, Fault> {
 }
 
 /// Reads on whatever the page does: what is not read would pile up at the node.
-async fn watch(link: &mut Link, events: &Events, filter: &str) {
+async fn watch(link: &mut NodeClient, events: &Events, filter: &str) {
     let (mut since, mut shown, mut skipped) = (Instant::now(), 0, 0_u64);
     while let Ok(told) = link.read().await {
         let Some(line) = told.as_str() else { continue };

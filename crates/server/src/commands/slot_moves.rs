@@ -127,7 +127,8 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
         };
         let seconds = |time: slotward_types::UnixMillis| time.0 / 1000;
         let last = seconds(report.ended.unwrap_or(call.now));
-        call.reply.map(11);
+        let (done, total) = report.progress.keys();
+        call.reply.map(13);
         let texts = [
             ("name", name_of(report.id)),
             ("operation", if report.leaves { "EXPORT" } else { "IMPORT" }.to_owned()),
@@ -146,6 +147,8 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
             ("last_update_time", last),
             ("last_ack_time", last),
             ("cow_size", 0),
+            ("keys_done", done as i64),
+            ("keys_total", total as i64),
         ];
         for (field, number) in numbers {
             call.reply.bulk(field.as_bytes());

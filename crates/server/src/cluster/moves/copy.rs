@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
@@ -13,6 +14,7 @@ use slotward_resp::{encode_command, format_double};
 use slotward_types::{Slot, UnixMillis, slot_of};
 use tokio::sync::mpsc;
 
+use super::reports::Progress;
 use crate::node::Node;
 use crate::platform::threads::{Courtesy, stand_back};
 
@@ -37,9 +39,17 @@ pub(super) struct Copy {
 }
 
 /// Begins a copy of these slots (ascending).
-pub(super) async fn begin(node: &Arc<Node>, slots: Arc<[Slot]>) -> io::Result<Copy> {
-    let sink =
-        Arc::new(Sink { slots: slots.clone(), out: Mutex::default(), large: Mutex::default() });
+pub(super) async fn begin(
+    node: &Arc<Node>,
+    slots: Arc<[Slot]>,
+    progress: Arc<Progress>,
+) -> io::Result<Copy> {
+    let sink = Arc::new(Sink {
+        slots: slots.clone(),
+        out: Mutex::default(),
+        large: Mutex::default(),
+        progress,
+    });
     let participant = node.barrier.participant();
     let begin = || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames());
     let (id, changes) = node.barrier.run(begin).await;
@@ -76,6 +86,7 @@ struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
     large: Mutex<Vec<LargeEntry>>,
+    progress: Arc<Progress>,
 }
 
 impl SnapshotSink for Sink {
@@ -88,6 +99,7 @@ impl SnapshotSink for Sink {
         }
         let mut out = self.out.lock();
         for entry in entries {
+            self.progress.done.fetch_add(1, Ordering::Relaxed);
             match entry.value.freeze_if_large() {
                 None => out.entry(db, &entry),
                 Some(value) => {

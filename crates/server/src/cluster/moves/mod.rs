@@ -41,7 +41,7 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
 pub(crate) use reports::{Report, Reports};
-use source::{Giving, Job};
+use source::{Job, OutgoingCopy};
 pub(crate) use target::{Answer, Source, serve};
 
 /// How often the machine looks at the clock while something moves.
@@ -175,7 +175,7 @@ struct Shell {
     me: Member,
     machine: MoveMachine,
     topology: Arc<Topology>,
-    giving: BTreeMap<MoveId, Giving>,
+    outgoing: BTreeMap<MoveId, OutgoingCopy>,
     paused: BTreeMap<MoveId, Paused>,
     /// Connections of sources.
     answers: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<Answer>>,
@@ -206,7 +206,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         node: node.clone(),
         me,
         topology: Arc::default(),
-        giving: BTreeMap::new(),
+        outgoing: BTreeMap::new(),
         paused: BTreeMap::new(),
         answers: BTreeMap::new(),
         staged: BTreeMap::new(),
@@ -323,10 +323,10 @@ impl Shell {
             MoveEffect::Append(record) => return self.record(record).await,
             MoveEffect::OpenStream { key, attempt, to, slots } => {
                 let job = Job { key, attempt, from: self.me, to, slots };
-                self.giving.insert(key.id, Giving::start(&self.worker, job));
+                self.outgoing.insert(key.id, OutgoingCopy::start(&self.worker, job));
             }
             MoveEffect::CloseStream { id } => {
-                self.giving.remove(&id);
+                self.outgoing.remove(&id);
                 self.paused.remove(&id);
             }
             MoveEffect::Pause { id, slots } => return self.pause(id, &slots).await,
@@ -352,14 +352,14 @@ impl Shell {
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
         let taking = locking::lock_outside(&self.node, slots.slots());
         let Ok((gate, locked)) = timeout(LOCKS_PATIENCE, taking).await else {
-            let attempt = self.giving.get(&id)?.attempt;
+            let attempt = self.outgoing.get(&id)?.attempt;
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
         };
         // Who sends on this thread looks at the log and at this in one breath.
         let end = self.node.replication.offset();
-        if let Some(giving) = self.giving.get(&id) {
-            giving.end_at(end);
+        if let Some(outgoing) = self.outgoing.get(&id) {
+            outgoing.end_at(end);
         }
         self.paused.insert(id, Paused { _slots: locked, _gate: gate });
         Some(MoveEvent::Paused { id, end })

@@ -1,6 +1,8 @@
 //! What became of slot moves, for those who ask.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slotward_cluster::{MoveId, SlotRanges, Topology};
@@ -25,6 +27,25 @@ pub(crate) struct Report {
     pub(crate) ended: Option<UnixMillis>,
     /// Whether the slots have arrived.
     pub(crate) has_arrived: bool,
+    /// How far the last copy has got. Only the source's master knows.
+    pub(crate) progress: Arc<Progress>,
+}
+
+/// The keys of a copy.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// Those that have been copied.
+    pub(super) done: AtomicU64,
+    /// Those that were there a moment before it began.
+    total: u64,
+}
+
+impl Progress {
+    /// Keys that have been copied, and of how many.
+    pub(crate) fn keys(&self) -> (u64, u64) {
+        let done = self.done.load(Ordering::Relaxed);
+        (done, self.total.max(done))
+    }
 }
 
 /// The newest last.
@@ -35,6 +56,15 @@ impl Reports {
     /// All that are remembered.
     pub(crate) fn all(&self) -> Vec<Report> {
         self.0.lock().iter().cloned().collect()
+    }
+
+    /// A copy of so many keys begins, perhaps not the move's first.
+    pub(super) fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
+        let progress = Arc::new(Progress { done: AtomicU64::new(0), total });
+        if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
+            report.progress = progress.clone();
+        }
+        progress
     }
 
     /// Notes what a newer topology says. The oldest beyond `reports_max` are forgotten.
@@ -65,9 +95,18 @@ impl Reports {
                 && (begun.source == mine || begun.target == mine)
             {
                 let (slots, leaves) = (begun.slots.clone(), begun.source == mine);
-                let (began, ended, has_arrived) = (now, None, false);
-                let report =
-                    Report { id, slots, source, target, leaves, began, ended, has_arrived };
+                let (began, ended, has_arrived, progress) = (now, None, false, Arc::default());
+                let report = Report {
+                    id,
+                    slots,
+                    source,
+                    target,
+                    leaves,
+                    began,
+                    ended,
+                    has_arrived,
+                    progress,
+                };
                 reports.push_back(report);
             }
         }

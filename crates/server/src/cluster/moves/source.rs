@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use slotward_cluster::{Member, SlotRanges};
 use slotward_commands::{Flags, Found};
 use slotward_failover::{MoveEvent, StageKey};
-use slotward_keyspace::DbIndex;
+use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_replication::{Frame, StreamLimits, StreamParser, Target};
 use slotward_resp::encode_command;
 use slotward_types::{ReplOffset, Slot, slot_of};
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::copy::{self, Commands};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::platform::clock;
 use crate::platform::stream::Stream;
 
 /// How much of the log is looked at before what concerns the slots is sent.
@@ -41,16 +42,16 @@ pub(super) struct Job {
 }
 
 /// A copy that is being sent, until this is dropped.
-pub(super) struct Giving {
+pub(super) struct OutgoingCopy {
     /// Which connection it is.
     pub(super) attempt: u32,
     end: watch::Sender<Option<ReplOffset>>,
     _alive: oneshot::Sender<Infallible>,
 }
 
-impl Giving {
+impl OutgoingCopy {
     /// Begins to send. That it has ended by itself is told to the node's machine.
-    pub(super) fn start(worker: &Rc<Worker>, job: Job) -> Giving {
+    pub(super) fn start(worker: &Rc<Worker>, job: Job) -> OutgoingCopy {
         let (end, ends) = watch::channel(None);
         let (alive, stopped) = oneshot::channel();
         let worker = worker.clone();
@@ -59,13 +60,13 @@ impl Giving {
             let ended = tokio::select! {
                 biased;
                 _ = stopped => return,
-                ended = send_slots(&worker.node, &job, ends) => ended,
+                ended = send_slots(&worker, &job, ends) => ended,
             };
             let Err(error) = ended;
             tracing::warn!("slot move {id}, attempt {attempt}: {error:#}");
             worker.node.moves.tell(MoveEvent::StreamDown { id, attempt });
         });
-        Giving { attempt, end, _alive: alive }
+        OutgoingCopy { attempt, end, _alive: alive }
     }
 
     /// Nothing behind this offset of the log concerns the slots, and nothing behind it was sent: that is said
@@ -75,14 +76,32 @@ impl Giving {
     }
 }
 
+/// How many keys these slots have, in all databases.
+async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
+    let (keyspace, now) = (worker.node.keyspace, clock::unix_now());
+    let live = worker.node.live.load_full();
+    let mut keys = 0;
+    for db in (0..keyspace.databases()).map(DbIndex).filter(|db| keyspace.dbsize(*db) > 0) {
+        for &slot in slots {
+            let (_inside, guard) = worker.lock(slot).await;
+            let (mut locked, policy) = (Locked::from(guard), worker.node.expiry_policy());
+            keys += Db::new(keyspace, &mut locked, db, now, policy, &live.data.limits)
+                .slot_len(slot) as u64;
+        }
+    }
+    keys
+}
+
 async fn send_slots(
-    node: &Arc<Node>,
+    worker: &Worker,
     job: &Job,
     mut ends: watch::Receiver<Option<ReplOffset>>,
 ) -> anyhow::Result<Infallible> {
+    let node = &worker.node;
     let mut link = TargetConnection::open(node, job).await?;
     let slots: Arc<[Slot]> = job.slots.slots().collect();
-    let mut copy = copy::begin(node, slots.clone()).await?;
+    let progress = node.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
+    let mut copy = copy::begin(node, slots.clone(), progress).await?;
     let at = copy.changes.position();
     let (id, attempt) = (job.key.id, job.attempt);
     let goes_on = || node.moves.tell(MoveEvent::CopyGoesOn { id, attempt });
@@ -107,7 +126,7 @@ async fn send_slots(
     let mut is_over = false;
     loop {
         link.read_answers(node, job)?;
-        // No pause from here to where `told` moves on: see `Giving::end_at`.
+        // No pause from here to where `sent_to` moves on: see `OutgoingCopy::end_at`.
         let limit = *ends.borrow_and_update();
         let upto =
             copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| chosen.take(frame, bytes))?;
