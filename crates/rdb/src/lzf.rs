@@ -63,14 +63,26 @@ impl Compressor {
         if self.seen.len() < places {
             self.seen = vec![0; places];
         }
+        // Apart from `self`, so that the table's place and size stay in registers.
+        let seen = &mut self.seen[..];
+        let mask = seen.len() - 1;
         let (mut at, mut literals_from, mut to) = (0, 0, 0);
-        while at + 2 < input.len() {
-            let Some(distance) = self.candidate(input, at) else {
+        // The last few bytes begin no copy: then all others can be read a word at a time.
+        while let Some(here) = word_at(input, at) {
+            let hash = (here as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
+            let before = std::mem::replace(&mut seen[hash as usize & mask], at as u32) as usize;
+            let distance = at.wrapping_sub(before);
+            let earlier = word_at(input, before).filter(|_| (1..=DISTANCE_MAX).contains(&distance));
+            let differing = earlier.map_or(u64::MAX, |earlier| earlier ^ here);
+            if differing & 0xff_ffff != 0 {
                 at += 1;
                 continue;
-            };
+            }
             to = put_literals(out, to, input, literals_from..at);
-            let len = match_len(input, at, distance);
+            let len = match differing {
+                0 => match_len(input, at, distance),
+                _ => differing.trailing_zeros() as usize / 8,
+            };
             to = put_copy(out, to, len, distance);
             at += len;
             literals_from = at;
@@ -81,26 +93,12 @@ impl Compressor {
         to = put_literals(out, to, input, literals_from..input.len());
         (to <= max).then_some(to)
     }
-
-    /// How far back the three bytes at `at` stand too, as far as the table knows.
-    #[inline]
-    fn candidate(&mut self, input: &[u8], at: usize) -> Option<usize> {
-        let three = three_at(input, at);
-        let hash = three.wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
-        let place = hash as usize & (self.seen.len() - 1);
-        let before = std::mem::replace(&mut self.seen[place], at as u32) as usize;
-        let near = before < at && at - before <= DISTANCE_MAX;
-        (near && three_at(input, before) == three).then(|| at - before)
-    }
 }
 
-/// The three bytes there, as a number.
+/// The eight bytes there, as a number.
 #[inline]
-fn three_at(input: &[u8], at: usize) -> u32 {
-    match input[at..].first_chunk::<4>() {
-        Some(four) => u32::from_le_bytes(*four) & 0xff_ffff,
-        None => u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]),
-    }
+fn word_at(input: &[u8], at: usize) -> Option<u64> {
+    input.get(at..at + WORD)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// How many bytes from `at` on are the same as those so far back.
@@ -123,6 +121,15 @@ fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
 #[inline]
 fn put_literals(out: &mut [u8], mut to: usize, input: &[u8], literals: Range<usize>) -> usize {
     let mut from = literals.start;
+    // Between two copies there are mostly a few, or none. Both are written alike: which it is cannot be foreseen.
+    if let len @ 0..=WORD = literals.end - from
+        && let Some(word) = word_at(input, from)
+    {
+        let place = &mut out[to..][..1 + WORD];
+        place[0] = (len as u8).wrapping_sub(1);
+        place[1..].copy_from_slice(&word.to_le_bytes());
+        return to + len + usize::from(len > 0);
+    }
     while from < literals.end {
         let len = (literals.end - from).min(LITERALS_MAX);
         out[to] = (len - 1) as u8;
@@ -137,13 +144,10 @@ fn put_literals(out: &mut [u8], mut to: usize, input: &[u8], literals: Range<usi
 fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
     let (len, distance) = (len - 2, distance - 1);
     let high = (distance >> 8) as u8;
-    if len < 7 {
-        out[to..to + 2].copy_from_slice(&[(len as u8) << 5 | high, distance as u8]);
-        to + 2
-    } else {
-        out[to..to + 3].copy_from_slice(&[7 << 5 | high, (len - 7) as u8, distance as u8]);
-        to + 3
-    }
+    let is_long = len >= 7;
+    let second = if is_long { len - 7 } else { distance };
+    out[to..][..3].copy_from_slice(&[(len.min(7) as u8) << 5 | high, second as u8, distance as u8]);
+    to + 2 + usize::from(is_long)
 }
 
 /// Copies some bytes; what stands behind them in `out` is overwritten later. Most are few, and then this is much faster

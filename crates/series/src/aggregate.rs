@@ -140,7 +140,7 @@ impl Aggregation {
     }
 
     /// Takes a sample.
-    #[inline]
+    #[inline(always)]
     pub fn add(&mut self, sample: Sample) {
         let value = sample.value;
         match &mut self.state {
@@ -165,7 +165,7 @@ impl Aggregation {
             }
             State::Mean { sum, count, has_overflowed } => {
                 *count += 1.0;
-                let overflows = (*sum < 0.0) == (value < 0.0) && sum.abs() > f64::MAX - value.abs();
+                let overflows = sum.abs() > f64::MAX - value.abs() && (*sum < 0.0) == (value < 0.0);
                 if *has_overflowed || overflows {
                     // From here on the mean itself is kept.
                     let mean = if *has_overflowed {

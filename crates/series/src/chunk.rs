@@ -164,7 +164,7 @@ impl ChunkReader<'_> {
                 samples.extend_from_slice(next);
                 *rest = behind;
             }
-            ChunkReader::Gorilla(reader) => samples.extend(reader.by_ref().take(count)),
+            ChunkReader::Gorilla(reader) => reader.fill(count, samples),
         }
         samples.len() > before
     }

@@ -373,6 +373,39 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Appends the next samples, at most `count`.
+    pub(crate) fn fill(&mut self, count: usize, samples: &mut Vec<Sample>) {
+        let mut count = count.min(self.left as usize);
+        if self.is_first && count > 0 {
+            samples.extend(self.next());
+            count -= 1;
+        }
+        // A copy stays in registers.
+        let mut reader = Reader { left: self.left - count as u32, ..*self };
+        let begin = samples.len();
+        samples.resize(begin + count, Sample { time: 0, value: 0.0 });
+        for sample in &mut samples[begin..] {
+            *sample = reader.read();
+        }
+        *self = reader;
+    }
+
+    /// A sample that is not the first.
+    #[inline(always)]
+    fn read(&mut self) -> Sample {
+        let head = self.peek(self.at);
+        let head = if head & 1 == 0 {
+            self.at += 1;
+            head >> 1
+        } else {
+            self.read_change_of_distance(head);
+            self.peek(self.at)
+        };
+        self.time = self.time.wrapping_add(self.delta as u64);
+        self.read_value(head);
+        Sample { time: self.time, value: f64::from_bits(self.value) }
+    }
+
     /// The next 64 bits, with zeros behind the end.
     #[inline]
     fn peek(&self, at: usize) -> u64 {
@@ -383,27 +416,21 @@ impl Reader<'_> {
         low | high
     }
 
-    #[inline]
-    fn read_time(&mut self) {
-        let head = self.peek(self.at);
-        if head & 1 == 0 {
-            self.at += 1;
-        } else {
-            let ones = head.trailing_ones().min(6);
-            let bits = DELTA_BITS[ones as usize];
-            let skip = if ones == 6 { 6 } else { ones + 1 };
-            // What is announced by five ones at most lies in the same 64 bits.
-            let data = if ones == 6 { self.peek(self.at + 6) } else { head >> skip };
-            let change = ((data << (64 - bits)) as i64) >> (64 - bits);
-            self.delta = self.delta.wrapping_add(change);
-            self.at += (skip + bits) as usize;
-        }
-        self.time = self.time.wrapping_add(self.delta as u64);
+    #[inline(always)]
+    fn read_change_of_distance(&mut self, head: u64) {
+        let ones = head.trailing_ones().min(6);
+        let bits = DELTA_BITS[ones as usize];
+        let skip = if ones == 6 { 6 } else { ones + 1 };
+        // What is announced by five ones at most lies in the same 64 bits.
+        let data = if ones == 6 { self.peek(self.at + 6) } else { head >> skip };
+        let change = ((data << (64 - bits)) as i64) >> (64 - bits);
+        self.delta = self.delta.wrapping_add(change);
+        self.at += (skip + bits) as usize;
     }
 
-    #[inline]
-    fn read_value(&mut self) {
-        let head = self.peek(self.at);
+    /// `head` has the next 13 bits at least.
+    #[inline(always)]
+    fn read_value(&mut self, head: u64) {
         if head & 1 == 0 {
             self.at += 1;
             return;
@@ -430,13 +457,10 @@ impl Iterator for Reader<'_> {
     #[inline]
     fn next(&mut self) -> Option<Sample> {
         self.left = self.left.checked_sub(1)?;
-        if self.is_first {
-            self.is_first = false;
-        } else {
-            self.read_time();
-            self.read_value();
-        }
-        Some(Sample { time: self.time, value: f64::from_bits(self.value) })
+        Some(match std::mem::take(&mut self.is_first) {
+            true => Sample { time: self.time, value: f64::from_bits(self.value) },
+            false => self.read(),
+        })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -128,14 +128,20 @@ impl Layer {
 
     /// Sets the item's bits. Whether one of them was not set.
     fn add(&mut self, hash: ItemHash) -> bool {
+        const AT_ONCE: usize = 16;
         let mut is_new = false;
-        for index in 0..self.hashes {
-            let (byte, mask) = self.place(hash, index);
-            let old = self.data.get(byte);
-            if old & mask == 0 {
-                is_new = true;
-                self.data.set(byte, old | mask);
+        for first in (0..self.hashes).step_by(AT_ONCE) {
+            // All are read before one decides anything, so that their memory is fetched together.
+            let (mut missing, mut count) = ([(0, 0); AT_ONCE], 0);
+            for index in first..self.hashes.min(first + AT_ONCE as u32) {
+                let (byte, mask) = self.place(hash, index);
+                missing[count] = (byte, mask);
+                count += usize::from(self.data.get(byte) & mask == 0);
             }
+            for &(byte, mask) in &missing[..count] {
+                self.data.set(byte, self.data.get(byte) | mask);
+            }
+            is_new |= count > 0;
         }
         self.items += u64::from(is_new);
         is_new
@@ -188,11 +194,13 @@ impl Bloom {
     /// When there is no room for it. Nothing is changed then.
     pub fn add(&mut self, item: &[u8]) -> Result<bool, BloomFull> {
         let hash = self.hash(item);
-        if self.layers.iter().rev().any(|layer| layer.contains(hash)) {
+        let (last, older) = self.layers.split_last().expect("a filter has a layer");
+        // A layer with room finds the item itself, as it adds it.
+        let is_full = last.items >= last.capacity;
+        if is_full && last.contains(hash) || older.iter().rev().any(|layer| layer.contains(hash)) {
             return Ok(false);
         }
-        let last = self.layers.last().expect("a filter has a layer");
-        if last.items >= last.capacity {
+        if is_full {
             let next = self.next_layer(last)?;
             self.layers.push(next);
         }

@@ -5,7 +5,7 @@
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
-use crate::hash::murmur32;
+use crate::hash::places;
 
 const INVALID: InvalidParts = InvalidParts("a count-min sketch");
 
@@ -23,12 +23,6 @@ pub struct CountMin {
     total: u64,
     /// Row after row.
     counters: Vec<u32>,
-}
-
-/// Where the item's counter of a row is.
-#[inline]
-fn place(item: &[u8], row: usize, width: usize) -> usize {
-    murmur32(item, row as u32) as usize % width + row * width
 }
 
 impl CountMin {
@@ -58,8 +52,8 @@ impl CountMin {
     pub fn add(&mut self, item: &[u8], times: u64) -> u32 {
         let more = u32::try_from(times).unwrap_or(u32::MAX);
         let mut lowest = u32::MAX;
-        for row in 0..self.depth {
-            let counter = &mut self.counters[place(item, row, self.width)];
+        for at in places(item, self.depth, self.width) {
+            let counter = &mut self.counters[at];
             *counter = counter.saturating_add(more);
             lowest = lowest.min(*counter);
         }
@@ -69,9 +63,7 @@ impl CountMin {
 
     /// How often an item was counted.
     pub fn count(&self, item: &[u8]) -> u32 {
-        let rows = 0..self.depth;
-        let counters = rows.map(|row| self.counters[place(item, row, self.width)]);
-        counters.min().unwrap_or(0)
+        places(item, self.depth, self.width).map(|at| self.counters[at]).min().unwrap_or(0)
     }
 
     /// Counters in a row.

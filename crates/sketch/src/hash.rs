@@ -22,19 +22,40 @@ pub(crate) fn murmur64(bytes: &[u8], seed: u64) -> u64 {
 
 /// 32 bits.
 pub(crate) fn murmur32(bytes: &[u8], seed: u32) -> u32 {
+    murmur32_each(bytes, [seed])[0]
+}
+
+/// The same for several seeds. Most of the work is common to all.
+#[inline]
+fn murmur32_each<const N: usize>(bytes: &[u8], seeds: [u32; N]) -> [u32; N] {
     const FACTOR: u32 = 0x5bd1_e995;
-    let mut hash = seed ^ bytes.len() as u32;
+    let mut hashes = seeds.map(|seed| seed ^ bytes.len() as u32);
     let (words, rest) = bytes.as_chunks::<4>();
     for word in words {
-        let mut word = u32::from_le_bytes(*word).wrapping_mul(FACTOR);
-        word ^= word >> 24;
-        hash = hash.wrapping_mul(FACTOR) ^ word.wrapping_mul(FACTOR);
+        let word = u32::from_le_bytes(*word).wrapping_mul(FACTOR);
+        let word = (word ^ word >> 24).wrapping_mul(FACTOR);
+        hashes = hashes.map(|hash| hash.wrapping_mul(FACTOR) ^ word);
     }
     if !rest.is_empty() {
-        let mut last = [0; 4];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u32::from_le_bytes(last)).wrapping_mul(FACTOR);
+        let last = rest.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte));
+        hashes = hashes.map(|hash| (hash ^ last).wrapping_mul(FACTOR));
     }
-    hash = (hash ^ hash >> 13).wrapping_mul(FACTOR);
-    hash ^ hash >> 15
+    hashes.map(|hash| {
+        let hash = (hash ^ hash >> 13).wrapping_mul(FACTOR);
+        hash ^ hash >> 15
+    })
+}
+
+/// The item's place in each of `depth` rows of `width` places, which lie one behind the other. A row's number is its
+/// seed.
+#[inline]
+pub(crate) fn places(item: &[u8], depth: usize, width: usize) -> impl Iterator<Item = usize> {
+    const AT_ONCE: usize = 8;
+    let mut hashes = [0; AT_ONCE];
+    (0..depth).map(move |row| {
+        if row % AT_ONCE == 0 {
+            hashes = murmur32_each(item, std::array::from_fn(|next| (row + next) as u32));
+        }
+        hashes[row % AT_ONCE] as usize % width + row * width
+    })
 }

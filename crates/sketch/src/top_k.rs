@@ -10,7 +10,7 @@
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
-use crate::hash::murmur32;
+use crate::hash::{murmur32, places};
 
 const INVALID: InvalidParts = InvalidParts("a top-k sketch");
 /// The seed of fingerprints; rows have their indexes as seeds.
@@ -27,6 +27,8 @@ pub struct TopK {
     buckets: Vec<Bucket>,
     /// The lowest count is first, and none is higher than those at 2i + 1 and 2i + 2.
     heap: Vec<Named>,
+    /// Of all names together. Every command asks for the size, and there may be a million names.
+    name_bytes: usize,
     /// How many draws there have been.
     draws: u64,
 }
@@ -45,6 +47,12 @@ struct Named {
     item: Option<Box<[u8]>>,
 }
 
+impl Named {
+    fn item_len(&self) -> usize {
+        self.item.as_ref().map_or(0, |item| item.len())
+    }
+}
+
 impl TopK {
     /// An empty sketch that names `k` items, with `depth` rows of `width` buckets; none of them 0, and
     /// the decay above 0 and at most 1. `None` if it would be larger than [`BYTES_MAX`].
@@ -56,6 +64,7 @@ impl TopK {
             decay,
             buckets: vec![Bucket::default(); len],
             heap: vec![Named::default(); k],
+            name_bytes: 0,
             draws: 0,
         })
     }
@@ -84,6 +93,10 @@ impl TopK {
     /// How many of `tries` fail before the first that succeeds, if one does; each does with this
     /// probability. Needs far fewer draws than there are tries.
     fn failures(&mut self, probability: f64, tries: u32) -> Option<u32> {
+        // Most items are counted once. The same draw decides as below.
+        if tries == 1 {
+            return (self.draw() < 1.0 - (1.0 - probability)).then_some(0);
+        }
         let some_of = |tries: u32| 1.0 - power(1.0 - probability, tries);
         let (mut failed, mut among) = (0, 1);
         while failed < tries {
@@ -113,8 +126,7 @@ impl TopK {
         let print = murmur32(item, PRINT_SEED);
         let lowest = self.heap[0].count;
         let mut highest = 0;
-        for row in 0..self.depth {
-            let at = place(item, row, self.width);
+        for at in places(item, self.depth, self.width) {
             highest = highest.max(self.add_to_bucket(at, print, times));
         }
         if highest < lowest {
@@ -129,6 +141,7 @@ impl TopK {
             None => {
                 let named = Named { print, count: highest, item: Some(item.into()) };
                 let displaced = std::mem::replace(&mut self.heap[0], named);
+                self.name_bytes = self.name_bytes + item.len() - displaced.item_len();
                 self.sink(0);
                 displaced.item
             }
@@ -195,7 +208,7 @@ impl TopK {
     pub fn count(&self, item: &[u8]) -> u32 {
         let print = murmur32(item, PRINT_SEED);
         let least = if self.find(print, item).is_some() { self.heap[0].count } else { 0 };
-        let buckets = (0..self.depth).map(|row| self.buckets[place(item, row, self.width)]);
+        let buckets = places(item, self.depth, self.width).map(|at| self.buckets[at]);
         let own = buckets.filter(|bucket| bucket.print == print && bucket.count >= least);
         own.map(|bucket| bucket.count).max().unwrap_or(0)
     }
@@ -230,16 +243,10 @@ impl TopK {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        let names = self.heap.iter().filter_map(|named| named.item.as_deref()).map(<[u8]>::len);
         self.buckets.capacity() * size_of::<Bucket>()
             + self.heap.capacity() * size_of::<Named>()
-            + names.sum::<usize>()
+            + self.name_bytes
     }
-}
-
-/// Where the item's bucket of a row is.
-fn place(item: &[u8], row: usize, width: usize) -> usize {
-    murmur32(item, row as u32) as usize % width + row * width
 }
 
 /// The same on every machine, which `powi` does not promise.
@@ -274,7 +281,7 @@ impl TopK {
         out.string(&buckets.flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
         let mut records = Vec::with_capacity(self.heap.len() * RECORD_BYTES);
         for (index, named) in self.heap.iter().enumerate() {
-            let len = named.item.as_ref().map_or(0, |item| item.len()) as u32;
+            let len = named.item_len() as u32;
             records.extend(named.print.to_le_bytes());
             records.extend(len.to_le_bytes());
             records.extend(if index == 0 { self.draws } else { 0 }.to_le_bytes());
@@ -319,7 +326,9 @@ impl TopK {
             let is_item = print != 0 || !item.is_empty();
             heap.push(Named { print, count, item: is_item.then(|| item.into()) });
         }
-        Ok(TopK { width: width as usize, depth: depth as usize, decay, buckets, heap, draws })
+        let (width, depth) = (width as usize, depth as usize);
+        let name_bytes = heap.iter().map(Named::item_len).sum();
+        Ok(TopK { width, depth, decay, buckets, heap, name_bytes, draws })
     }
 }
 

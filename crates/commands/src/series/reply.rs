@@ -6,9 +6,71 @@ use slotward_series::{Label, Sample};
 /// A sample: its time and its value.
 #[inline]
 pub(super) fn sample(reply: &mut Reply, sample: Sample) {
+    if let Some(millionths) = millionths(sample.value).filter(|_| sample.time as i64 >= 0) {
+        return short_sample(reply, sample.time, millionths);
+    }
     reply.array(2);
     reply.integer(sample.time as i64);
     value(reply, sample.value);
+}
+
+/// The value in millionths, if it is a whole number of them from 1 to a billion, as most readings are. With at most 15
+/// digits no other such number gives the same double, so these are its fewest digits.
+#[inline]
+fn millionths(value: f64) -> Option<i64> {
+    let millionths = (value * 1e6 + 0.5f64.copysign(value)) as i64;
+    ((1.0..1e9).contains(&value.abs()) && millionths as f64 / 1e6 == value).then_some(millionths)
+}
+
+/// Writes such a sample in one piece, from its end. That takes a third of the time.
+#[inline]
+fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
+    let mut text = Backwards { bytes: [0; 64], start: 64 };
+    text.put(*b"\r\n");
+    let (whole, mut fraction) =
+        (millionths.unsigned_abs() / 1_000_000, millionths.unsigned_abs() % 1_000_000);
+    if fraction > 0 {
+        // With a 1 before it, so that it keeps its leading zeros. The point takes that place.
+        fraction += 1_000_000;
+        for unit in [10_000, 100, 10] {
+            fraction = if fraction % unit == 0 { fraction / unit } else { fraction };
+        }
+        text.put_number(fraction);
+        text.bytes[text.start] = b'.';
+    }
+    text.put_number(whole);
+    if millionths < 0 {
+        text.put(*b"-");
+    }
+    text.put(if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" });
+    text.put_number(time);
+    text.put(*b"*2\r\n:");
+    reply.raw(&text.bytes[text.start..]);
+}
+
+/// A short text that grows at its beginning.
+struct Backwards {
+    bytes: [u8; 64],
+    start: usize,
+}
+
+impl Backwards {
+    #[inline]
+    fn put<const N: usize>(&mut self, bytes: [u8; N]) {
+        self.start -= N;
+        self.bytes[self.start..][..N].copy_from_slice(&bytes);
+    }
+
+    #[inline]
+    fn put_number(&mut self, mut number: u64) {
+        let pair = |pair: u64| [b'0' + pair as u8 / 10, b'0' + pair as u8 % 10];
+        while number >= 100 {
+            self.put(pair(number % 100));
+            number /= 100;
+        }
+        self.put(pair(number));
+        self.start += usize::from(number < 10);
+    }
 }
 
 /// A value: a double, in RESP2 a simple string with the fewest digits.
@@ -104,5 +166,26 @@ mod tests {
             value(&mut reply, number);
             assert_eq!(reply.as_bytes(), format!("+{want}\r\n").as_bytes());
         }
+    }
+
+    #[test]
+    fn short_values_are_written_as_all_others() {
+        let mut checked = 0;
+        for (step, protocol) in
+            (0..200_000u64).zip([Protocol::Resp2, Protocol::Resp3].iter().cycle())
+        {
+            let digits =
+                step.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10u64.pow(1 + step as u32 / 2 % 16);
+            let sign = if step % 3 == 0 { "-" } else { "" };
+            let number: f64 = format!("{sign}{digits}e-{}", step % 9).parse().expect("a number");
+            let [mut fast, mut plain] = [(); 2].map(|()| Reply::new(Vec::new(), *protocol));
+            sample(&mut fast, Sample { time: digits, value: number });
+            plain.array(2);
+            plain.integer(digits as i64);
+            value(&mut plain, number);
+            assert_eq!(fast.as_bytes(), plain.as_bytes(), "{number}");
+            checked += usize::from(millionths(number).is_some());
+        }
+        assert!(checked > 50_000, "{checked}");
     }
 }

@@ -442,20 +442,19 @@ fn survey(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     Ok((count, width.unwrap_or(0)))
 }
 
-/// Bytes that are copied at once.
-const WORD: usize = 16;
-
 /// Copies a text; what stands behind it in `out` is overwritten later. For short ones that is much faster than a call
 /// for just their bytes.
 #[inline]
 fn copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
-    let ahead = len.next_multiple_of(WORD);
-    if to + ahead > out.len() || from + ahead > source.len() {
-        return out[to..to + len].copy_from_slice(&source[from..from + len]);
-    }
-    let words = source[from..from + ahead].as_chunks::<WORD>().0;
-    for (word, out) in words.iter().zip(out[to..to + ahead].as_chunks_mut::<WORD>().0) {
-        *out = *word;
+    // A fixed length: of a loop over words the compiler would make that call again.
+    const SHORT: usize = 32;
+    if len <= SHORT
+        && let Some(text) = source[from..].first_chunk::<SHORT>()
+        && let Some(out) = out[to..].first_chunk_mut::<SHORT>()
+    {
+        *out = *text;
+    } else {
+        out[to..to + len].copy_from_slice(&source[from..from + len]);
     }
 }
 
