@@ -75,7 +75,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> JSON.MSET {d}1 $ '{\"a\":1}' {d}2 $ 2\nOK\n\
             > JSON.MSET {d}1 $.a 5 {d}3 $.a 2\n\
             (error) ERR new objects must be created at the root\n\
-            > JSON.MGET {d}1 {d}2 .\n1) {\\\"a\\\":1}\n2) 2\n",
+            > JSON.MGET {d}1 {d}2 .\n1) {\\\"a\\\":1}\n2) 2\n\
+            > JSON.MSET {d}1 $.a [7] {d}2 $ [8]\nOK\n\
+            > JSON.MSET {d}2 $ [] {d}2 $[0] 9 {d}1 $.a[0] 9\nOK\n\
+            > JSON.MGET {d}1 {d}2 .\n1) {\\\"a\\\":[9]}\n2) []\n",
         ..json_command("json.mset", Arity::AtLeast(4), WRITE, mset)
     },
     Command {
@@ -314,7 +317,12 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         let copy = copies
             .entry(key.bytes)
             .or_insert_with(|| existing.expect("others are set at the root").clone());
-        let plan = plan(copy, &path)?;
+        let plan = match plan(copy, &path) {
+            Ok(plan) => plan,
+            // A change before this one has removed its place.
+            Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => Plan::Nothing,
+            Err(error) => return Err(error),
+        };
         let changes = plan.changes(copy, &value(json)?, call.settings);
         if !changes.is_empty() {
             changes.apply(copy)?;

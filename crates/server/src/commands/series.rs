@@ -71,6 +71,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         ),
         Handler::Async(|call| search(call, SeriesForm::Keys)),
     ),
+    // Redis's module has to be told of each change of a cluster, and scripts that set one up do so.
+    NodeCommand::new(
+        row(
+            "timeseries.refreshcluster",
+            1,
+            Flags::READ,
+            Group::TimeSeries,
+            "1.6.0",
+            "Does nothing: queries always use the present topology.",
+        ),
+        Handler::Immediate(|call| {
+            call.reply.simple("OK");
+            Ok(())
+        }),
+    ),
 ];
 
 fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a> {
