@@ -68,7 +68,7 @@ impl Role {
 
 /// Starts a sentinel inside a data node with these settings.
 fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<HostedSentinel> {
-    let SentinelSeat { dir, host, port, grpc_port, seeds, told } = seat;
+    let SentinelSeat { dir, host, port, grpc_port, seeds, on_group } = seat;
     let announced_port = match settings.cluster_announce_bus_port {
         0 => grpc_port,
         announced => announced,
@@ -90,7 +90,7 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
         timing: Some(slotward_sentinel::timing(settings, None)),
         ..SentinelConfig::default()
     })?;
-    sentinel.watch_voters(told);
+    sentinel.watch_voters(on_group);
     let introduce = Box::new(sentinel.introducer());
     Ok(HostedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
 }

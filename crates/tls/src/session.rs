@@ -74,7 +74,7 @@ struct Kept {
     /// Decrypted, and not read; from `plain_at` on.
     plain: Vec<u8>,
     plain_at: usize,
-    /// Encrypted, and not taken by the socket; from `unsent_at` on.
+    /// Encrypted, and not taken by the socket.
     outgoing: Vec<u8>,
     outgoing_at: usize,
     /// The peer has said that it sends no more.
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Whether the socket has to take more before anything else is written.
-    pub fn has_unsent(&self) -> bool {
+    pub fn has_output(&self) -> bool {
         self.kept.outgoing_at < self.kept.outgoing.len()
     }
 
@@ -232,7 +232,7 @@ impl Session {
                 room[..held].copy_from_slice(&self.held);
                 let all = held + received;
                 let used = self.process(&mut room[..all], into);
-                if self.has_unsent() {
+                if self.has_output() {
                     // An answer of the protocol's own, or the reason why it ends here.
                     self.flush(&mut send)?;
                 }
@@ -271,7 +271,7 @@ impl Session {
     /// `WouldBlock` when the socket takes nothing now; else when it fails.
     pub fn write(&mut self, bytes: &[u8], mut send: impl Send) -> io::Result<usize> {
         self.flush(&mut send)?;
-        if self.has_unsent() {
+        if self.has_output() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let mut written = self.promised.min(bytes.len());
@@ -356,7 +356,7 @@ impl Session {
 
     /// Tells the peer that nothing more comes, if the socket takes it at once.
     pub fn say_goodbye(&mut self, mut send: impl Send) {
-        if self.has_unsent() || !self.is_established() {
+        if self.has_output() || !self.is_established() {
             return;
         }
         let mut room = [0; 2 * OVERHEAD_BYTES];

@@ -112,7 +112,7 @@ impl Session {
     /// When the peer goes away or does not keep to TLS.
     pub async fn shake_hands(&mut self, socket: &TcpStream) -> io::Result<()> {
         loop {
-            while self.has_unsent() {
+            while self.has_output() {
                 socket.writable().await?;
                 self.flush(|bytes| socket.try_write(bytes))?;
             }

@@ -83,7 +83,7 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
     let mut watch = Watch::begin(&access, interval)?;
     let screen = Screen::open()?;
     let pressed = screen.keys()?;
-    let mut view = View { access, ..View::default() };
+    let mut view = TopView { access, ..TopView::default() };
     loop {
         watch.look_for_nodes();
         let (lines, marked) = view.draw(watch.rows(), screen.height());
@@ -132,7 +132,7 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
 
 /// What somebody looks at.
 #[derive(Default)]
-struct View {
+struct TopView {
     access: Access,
     /// The column that sorts.
     column: usize,
@@ -147,7 +147,7 @@ struct View {
     keys: Arc<Mutex<BTreeMap<String, Option<Found>>>>,
 }
 
-impl View {
+impl TopView {
     /// The lines of the screen, and which of them is marked.
     fn draw(&mut self, mut rows: Vec<Row>, height: usize) -> (Vec<String>, Option<usize>) {
         page::sort(&mut rows, self.column, self.is_reversed);
@@ -228,8 +228,8 @@ mod tests {
             };
             [5.0, 1.0, 9.0, 7.0].into_iter().enumerate().map(row).collect()
         };
-        let mut view = View::default();
-        let shown = |view: &mut View, height| {
+        let mut view = TopView::default();
+        let shown = |view: &mut TopView, height| {
             let (lines, marked) = view.draw(rows(), height);
             lines[marked.expect("a mark")].split_whitespace().next().unwrap().to_owned()
         };

@@ -19,7 +19,7 @@ use crate::table::{Home, Place, Table, Thin};
 use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
 
 /// Values of more elements are left to [`crate::Keyspace::take_to_free`].
-const GARBAGE_MIN: usize = 1024;
+const LAZY_FREE_MIN: usize = 1024;
 
 impl<'a> Db<'a> {
     // --- strings
@@ -638,7 +638,7 @@ impl<'a> Db<'a> {
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
         };
-        if elements >= GARBAGE_MIN {
+        if elements >= LAZY_FREE_MIN {
             self.keyspace.add_to_free(entry.into_value().0);
         }
     }

@@ -63,7 +63,7 @@ pub struct SentinelSeat {
     /// Others of its group. With none it founds one.
     pub seeds: Vec<SentinelAddress>,
     /// To be told the group's name and where those who vote are reached: at first, and when that changes.
-    pub told: HearOfGroup,
+    pub on_group: HearOfGroup,
 }
 
 /// A sentinel that lives in this process.
@@ -351,7 +351,7 @@ fn start_sentinel(
             .bus_port()
             .context("the cluster bus would have a port above 65535: set cluster-port")?,
         seeds,
-        told: Box::new(move |group, members| {
+        on_group: Box::new(move |group, members| {
             voters.send_replace(Some((group.to_owned(), members.to_vec())));
         }),
     };
