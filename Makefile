@@ -2,13 +2,12 @@
 # Python 3 and root; elsewhere they use what is there and say what is missing.
 
 SLOTWARD := target/release/slotward
-export JEMALLOC_SYS_WITH_LG_QUANTUM := 3
 # Kernels for Arm have pages of 4, 16 or 64 KiB: an allocator that was built for the largest serves all.
 ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry torture fuzz
+.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-watching torture fuzz
 
 help:
 	@echo "make up        build, start 3 sentinels and 6 data nodes, form a cluster"
@@ -33,6 +32,10 @@ help:
 	@echo "make bench-stalls  what KEYS, SORT, expiry, scripts, BGSAVE do to other clients' waits"
 	@echo "make growth    how time grows with the work, beside Redis: nothing is quadratic"
 	@echo "make bench-expiry  how soon keys go that live for a moment, and what other clients feel of it"
+	@echo "make bench-latency  how long clients wait at half load, beside Redis and Valkey"
+	@echo "make bench-stack   JSON, time series and sketches beside Redis Stack; REDIS_STACK=program"
+	@echo "make bench-search  indexes and queries beside Redis Stack; REDIS_STACK=program"
+	@echo "make bench-watching  what scrapes and the console cost, and how soon its first view is there"
 	@echo "make bench-storm   what 10,000 new connections at once do to them"
 	@echo "make conformance  a million random commands to us and to Redis and Valkey: the same replies"
 	@echo "make torture   30 minutes of random commands: live data, replicas and dumps agree; MINUTES=n SEED=n"
@@ -88,11 +91,12 @@ ship:
 # Packs target/slotward-shipped; `make package BINARY=…` packs another one.
 package:
 	@scripts/install.sh build package
-	$(if $(BINARY),,$(MAKE) ship)
+	$(if $(BINARY),,flags=$$(scripts/old-libc.sh) && $(MAKE) ship LINK_FLAGS="$$flags")
 	scripts/package.sh $(BINARY)
 
-test-packages: $(SLOTWARD)-built
-	@scripts/install.sh test package test-package
+test-packages:
+	@scripts/install.sh build test package test-package
+	flags=$$(scripts/old-libc.sh) && cargo rustc --release --locked -p slotward --bin slotward -- $$flags
 	.venv/bin/python -m pytest tests/packages_debian.py --no-header $(if $(T),-k $(T))
 
 test-chart: $(SLOTWARD)-built
@@ -114,6 +118,10 @@ bench-expiry: $(SLOTWARD)-built
 bench-storm: $(SLOTWARD)-built
 	@scripts/install.sh test
 	BINARY=$(CURDIR)/$(SLOTWARD) .venv/bin/python bench/storm.py $(ARGS)
+
+bench-latency bench-stack bench-search bench-watching: $(SLOTWARD)-built
+	@scripts/install.sh test
+	BINARY=$(CURDIR)/$(SLOTWARD) .venv/bin/python bench/$(@:bench-%=%).py $(ARGS)
 
 bench-snapshots: $(SLOTWARD)-built
 	@scripts/install.sh test

@@ -121,12 +121,12 @@ need_far() {
 need_package() {
     need dpkg-shlibdeps dpkg-dev
     need rpmbuild rpm
+    need debootstrap debootstrap
     need python3 python3
 }
 
 need_test_package() {
     need lintian lintian
-    need debootstrap debootstrap
 }
 
 # Debian has no Helm, conda-forge has.

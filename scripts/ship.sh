@@ -128,5 +128,6 @@ train
 trap - EXIT
 "$profdata" merge -o "$folder/merged.profdata" "$folder/profiles"
 rm -rf "$folder/profiles" "$folder"/data-*
-build "-Cprofile-use=$folder/merged.profdata"
+# LINK_FLAGS are those of scripts/old-libc.sh, for packages.
+build "-Cprofile-use=$folder/merged.profdata ${LINK_FLAGS:-}"
 cp "$binary" target/slotward-shipped

@@ -12,7 +12,6 @@ import harness
 
 # What a small server has anyway, and what the packages recommend: no network is there to fetch it.
 PACKAGES = ["systemd", "systemd-sysv", "dbus", "redis-tools", "logrotate", "procps", "rpm"]
-BASE = harness.ROOT / "target/debian"
 # Of mounts, processes, cgroups, host names, messages and networks.
 NAMESPACES = ["-m", "-p", "-C", "-u", "-i", "-n"]
 CGROUPS = [pathlib.Path("/sys/fs/cgroup/unified"), pathlib.Path("/sys/fs/cgroup")]
@@ -50,32 +49,33 @@ def why_not():
     return None
 
 
-def base():
-    """The folder that all containers begin with. It is made once."""
-    if not (BASE / ".complete").exists():
-        shutil.rmtree(BASE, ignore_errors=True)
-        BASE.parent.mkdir(exist_ok=True)
-        log = BASE.with_suffix(".log")
+def base(release="bookworm", packages=PACKAGES):
+    """The folder that containers begin with. It is made once."""
+    folder = harness.ROOT / "target/debian" / release
+    if not (folder / ".complete").exists():
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        log = folder.with_suffix(".log")
         with open(log, "wb") as out:
             done = subprocess.run(
-                ["debootstrap", "--variant=minbase", f"--include={','.join(PACKAGES)}", "bookworm", BASE],
+                ["debootstrap", "--variant=minbase", f"--include={','.join(packages)}", release, folder],
                 stdout=out, stderr=out)
         assert done.returncode == 0, log.read_text()[-2000:]
-        (BASE / ".complete").touch()
-    return BASE
+        (folder / ".complete").touch()
+    return folder
 
 
 class Container(contextlib.AbstractContextManager):
     """One of them, with a folder of packages at /packages."""
 
-    def __init__(self, packages, folder):
+    def __init__(self, packages, folder, root=None):
         self.log = pathlib.Path(folder) / "container.log"
         parent = next(folder for folder in CGROUPS if (folder / "cgroup.procs").exists())
         self.cgroup = parent / f"slotward-{os.getpid()}-{id(self)}"
         self.cgroup.mkdir()
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen(
-                ["unshare", "--kill-child", "-f", *NAMESPACES, "sh", "-ec", BOOT, base(), packages],
+                ["unshare", "--kill-child", "-f", *NAMESPACES, "sh", "-ec", BOOT, root or base(), packages],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, preexec_fn=self._confined)
         harness.eventually(self._is_up, "the container to boot", 60)
 

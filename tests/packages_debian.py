@@ -6,7 +6,7 @@ import re
 import subprocess
 
 import pytest
-from container import Container, why_not
+from container import Container, base, why_not
 from test_pages import blocks, commands
 
 import harness
@@ -35,12 +35,28 @@ def test_lintian_finds_no_error(packages):
     assert found.stderr == "" and [line for line in found.stdout.splitlines() if line.startswith("E:")] == []
 
 
-def test_it_runs_on_systems_of_2021():
-    """Red Hat Enterprise Linux 9 has glibc 2.34. What needs more is one function, as a rule."""
-    needed = subprocess.run(["objdump", "-T", BINARY], text=True, capture_output=True, check=True).stdout
-    versions = {tuple(map(int, found.split("."))): line for line in needed.splitlines()
-                for found in re.findall(r"GLIBC_([0-9.]+)", line)}
-    assert max(versions) <= (2, 34), versions[max(versions)]
+def test_a_tag_becomes_a_release(tmp_path):
+    version = harness.run_binary("--version")[1].split()[1]
+    clone, out = tmp_path / "clone", tmp_path / "out"
+    subprocess.run(["git", "clone", "-q", ROOT, clone], check=True)
+    subprocess.run(["git", "tag", "-f", f"v{version}"], cwd=clone, check=True)
+    subprocess.run([clone / "scripts/release.sh", f"v{version}", out], env={**os.environ, "BINARY": str(BINARY)},
+                   check=True)
+    checked = subprocess.run(["sha256sum", "--check", "SHA256SUMS"], cwd=out, text=True, capture_output=True,
+                             check=True)
+    assert all(ending in checked.stdout for ending in (".deb: OK", ".rpm: OK", ".tar.gz: OK", ".tgz: OK"))
+    notes = (out / "NOTES.md").read_text()
+    assert "### Features" in notes and "\n## " not in notes
+
+
+def test_the_archive_forms_a_cluster_on_debian_11(packages, tmp_path):
+    with Container(packages / "1.0.0", tmp_path, base("bullseye", ["systemd", "redis-tools"])) as debian:
+        assert " 2.31" in debian.run("ldd --version")
+        debian.run("tar -xzf /packages/slotward-*-linux.tar.gz -C /usr/local --strip-components 1 --no-same-owner")
+        assert "16384 slots" in debian.run("/usr/local/bin/slotward cluster up")
+        debian.run("redis-cli -c -p 7000 set greeting hello")
+        assert debian.run("redis-cli -c -p 7001 get greeting").strip() == "hello"
+        debian.run("/usr/local/bin/slotward cluster down")
 
 
 def test_the_page_works_as_it_stands(packages, tmp_path):
@@ -135,7 +151,7 @@ def test_an_upgrade_hands_the_master_over_first(packages, tmp_path, kind):
 
 @pytest.mark.timeout(3600)
 def test_cargo_installs_a_program_that_forms_a_cluster(tmp_path):
-    """What the page says of cargo, from a clone. `CARGO_PROFILE=dev` is quicker than what it says."""
+    """What the page says of cargo, from a clone."""
     harness.need("cargo")
     tools = {"CARGO_HOME": os.path.expanduser("~/.cargo"), "RUSTUP_HOME": os.path.expanduser("~/.rustup")}
     environment = {**tools, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path), "HOME": str(tmp_path),
@@ -146,12 +162,11 @@ def test_cargo_installs_a_program_that_forms_a_cluster(tmp_path):
     try:
         for command, _ in commands(lines):
             command = command.replace(" URL ", f" file://{ROOT} ").replace("cluster up", f"cluster up {options}")
-            command = command.replace("--profile bench", f"--profile {os.environ.get('CARGO_PROFILE', 'bench')}")
             done = subprocess.run(["bash", "-c", command], cwd=tmp_path, env=environment, text=True,
                                   capture_output=True)
             assert done.returncode == 0, done.stdout + done.stderr
         version = subprocess.run([tmp_path / "bin/slotward", "--version"], text=True, capture_output=True).stdout
         commit = subprocess.run(["git", "log", "-1", "--format=%h"], cwd=ROOT, text=True, capture_output=True).stdout
-        assert os.environ.get("CARGO_PROFILE") == "dev" or commit.strip() in version
+        assert commit.strip() in version
     finally:
         subprocess.run([tmp_path / "bin/slotward", "cluster", "down"], cwd=tmp_path, capture_output=True)

@@ -1,0 +1,35 @@
+#!/bin/sh
+# Makes the files of a release from a tag: packages, archive, chart, checksums and notes. It publishes nothing.
+#
+#     scripts/release.sh v0.2.0 [FOLDER]      by default target/release-v0.2.0
+#
+# Only what the tag has goes in, not the work tree. BINARY names a program that was built from the tag already.
+set -eu
+cd "$(dirname "$0")/.."
+
+refuse() { echo "release: $*" >&2 && exit 1; }
+
+tag=${1:-}
+version=${tag#v}
+git rev-parse -q --verify "refs/tags/$tag" >/dev/null || refuse "there is no tag '$tag': git tag v0.2.0, for example"
+out=$(realpath -m "${2:-target/release-$tag}")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+git -c advice.detachedHead=false clone -q --branch "$tag" . "$work"
+
+# says FILE LINE: the tag's file has exactly this line.
+says() { grep -qxF "$2" "$work/$1" || refuse "$1 of $tag lacks the line '$2'"; }
+says Cargo.toml "version = \"$version\""
+says deploy/helm/slotward/Chart.yaml "version: $version"
+says deploy/helm/slotward/Chart.yaml "appVersion: $version"
+says CHANGELOG.md "## $version"
+[ -f "$work/tests/released/$version.tar.gz" ] ||
+    refuse "$tag has no folders for later versions to open: tests/released.py $version writes them"
+
+make -s -C "$work" package BINARY="${BINARY:+$(realpath "$BINARY")}"
+mkdir -p "$out"
+cp "$work"/target/package/* "$out"
+awk -v title="## $version" '/^## / { on = $0 == title; next } on' "$work/CHANGELOG.md" >"$out/NOTES.md"
+git -C "$work" archive --prefix=slotward/ -o "$out/slotward-chart-$version.tgz" HEAD:deploy/helm/slotward
+(cd "$out" && sha256sum "slotward-chart-$version.tgz" >>SHA256SUMS)
+echo "release: $version is in $out"
