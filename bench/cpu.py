@@ -4,12 +4,13 @@ Runs redis-benchmark against each server in turn, five interleaved rounds, and p
 (user + system time of the server) / commands in microseconds. CPU time, not throughput: on a
 machine that also runs the load generator, throughput measures the generator.
 
-Options: --rounds N, --requests N, --only GET,SET, --keys N.
+Options: --rounds N, --requests N, --only GET,SET, --keys N, --before BINARY (an earlier build, measured in turns).
 """
 
 import argparse
 import os
 import pathlib
+import re
 import shutil
 import statistics
 import subprocess
@@ -41,7 +42,7 @@ class Case:
 CASES = [
     Case("PING", "ping_mbulk"),
     Case("SET", "set", 0.7),
-    Case("GET", "get", 0.85),
+    Case("GET", "get", 0.75),
     Case("INCR", "incr", 0.7),
     Case("LPUSH", "lpush", 0.7),
     Case("SADD", "sadd", 0.7),
@@ -56,8 +57,8 @@ CASES = [
          share=0.25),
     Case("SET, 64 deep", "set", 0.6, depth=64, share=2),
     Case("GET, 64 deep", "get", 0.6, depth=64, share=2),
-    Case("SET, no pipeline", "set", 1.0, depth=1, share=0.2),
-    Case("GET, no pipeline", "get", 1.0, depth=1, share=0.2),
+    Case("SET, no pipeline", "set", 0.85, depth=1, share=0.2),
+    Case("GET, no pipeline", "get", 0.85, depth=1, share=0.2),
 ]
 
 
@@ -71,12 +72,14 @@ def prepare(process):
     process.call("RPUSH", "bench:list", *(f"element:{number}" for number in range(200)))
 
 
-def servers(folder):
-    """Name and process of each server; ours also with its default number of workers."""
+def servers(folder, before=None):
+    """Name and process of each server; ours also with its default number of workers, and without io_uring."""
     binary = os.environ.get("BINARY", ROOT / "target/slotward-shipped")
     commands = {
         "slotward": [binary, "server", "--save", "", "--io-threads", "1"],
         "slotward, default workers": [binary, "server", "--save", ""],
+        "slotward, epoll": [binary, "server", "--save", "", "--io-threads", "1", "--io-uring", "no"],
+        **({"before": [before, "server", "--save", "", "--io-threads", "1"]} if before else {}),
         "redis": [*peer.command("redis-8.2"), "--save", "", "--io-threads", "1"],
         "valkey": [*peer.command("valkey-9.1"), "--save", "", "--io-threads", "1"],
     }
@@ -129,12 +132,17 @@ def main():
     options.add_argument("--requests", type=int, default=1_000_000)
     options.add_argument("--keys", type=int, default=100_000)
     options.add_argument("--only", default="", help="names of cases, separated by commas")
+    options.add_argument("--before")
+    options.add_argument("--without", action="append", default=[], help="a server of ours to leave out")
     chosen = options.parse_args()
-    only = {name.strip().upper() for name in chosen.only.split(",") if name}
+    # Names have a comma and a blank in them.
+    only = {name.strip().upper() for name in re.split(",(?! )", chosen.only) if name}
     cases = [case for case in CASES if not only or case.name.upper() in only]
 
     folder = tempfile.mkdtemp(prefix="slotward-bench-")
-    running = servers(folder)
+    running = servers(folder, chosen.before)
+    for name in chosen.without:
+        del running[name]
     try:
         for process in running.values():
             process.start()
@@ -187,7 +195,7 @@ def run(cases, running, chosen):
 def report(cases, running, figures):
     names = list(running)
     print("Server CPU per command, µs (median of the rounds)")
-    print(f"{'':18}" + "".join(f"{name.replace(', default workers', '*'):>12}" for name in names)
+    print(f"{'':18}" + "".join(f"{name.replace(', default workers', '*').replace('slotward, ', ''):>12}" for name in names)
           + f"{'of redis':>10}{'of valkey':>10}{'of better':>10}{'bar':>6}")
     missed = []
     for case in cases:

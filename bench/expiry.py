@@ -4,13 +4,14 @@ Prints how many a second there were, how many had ended and were still there, an
 those writes, with and without an end for the keys. The writes without one go to as many keys as live at a time
 otherwise, at the rate that was reached before.
 
-Options: --seconds N, --live MS (how long a key lives), --rate N (a second, 0 = as fast as possible), --hash-tag (all
-in one slot), --servers NAME,NAME.
+Options: --rounds N, --seconds N, --live MS (how long a key lives), --rate N (a second, 0 = as fast as possible),
+--hash-tag (all in one slot), --servers NAME,NAME.
 """
 
 import argparse
 import multiprocessing
 import pathlib
+import statistics
 import sys
 import time
 from collections import deque
@@ -80,7 +81,8 @@ def measure(process, seconds, rate, made, live_ms):
 
 def main():
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    options.add_argument("--seconds", type=float, default=5)
+    options.add_argument("--rounds", type=int, default=5)
+    options.add_argument("--seconds", type=float, default=3)
     options.add_argument("--live", type=int, default=100)
     options.add_argument("--rate", type=int, default=0)
     options.add_argument("--hash-tag", action="store_true")
@@ -90,15 +92,20 @@ def main():
     ending = batches(chosen.live, NAMES, tag)
     print(f"{'':10}{'':14}{'keys/s':>10}{'ended: most':>13}{'mean':>7}{'median ms':>11}{'p99':>8}{'p99.9':>8}")
     for name, process in cpu.in_turn(chosen.servers):
-        connection = Connection(process.port)
-        for number in range(1000):
-            connection.call("SET", f"probe:{number}", "value")
-        (rate, most, mean), waits = measure(process, chosen.seconds, chosen.rate, ending, chosen.live)
+        connection, rounds = Connection(process.port), []
+        for _ in range(chosen.rounds):
+            connection.call("FLUSHALL")
+            for number in range(1000):
+                connection.call("SET", f"probe:{number}", "value")
+            (rate, most, mean), waits = measure(process, chosen.seconds, chosen.rate, ending, chosen.live)
+            names = max(AT_ONCE, int(rate * chosen.live / 1000) // AT_ONCE * AT_ONCE)
+            (quiet_rate, _, _), quiet = measure(process, chosen.seconds, rate, batches(0, names, tag), 0)
+            rounds.append((rate, most, mean, quiet_rate, *waits, *quiet))
+        rate, most, mean, quiet_rate, *both = (statistics.median(column) for column in zip(*rounds, strict=True))
+        waits, quiet = both[:3], both[3:]
         print(f"{name:10}{'with an end':14}{rate:10.0f}{most:13.1%}{mean:7.1%}{waits[0]:11.2f}{waits[1]:8.2f}"
-              f"{waits[2]:8.2f}", flush=True)
-        names = max(AT_ONCE, int(rate * chosen.live / 1000) // AT_ONCE * AT_ONCE)
-        (rate, _, _), quiet = measure(process, chosen.seconds, rate, batches(0, names, tag), 0)
-        print(f"{name:10}{'without one':14}{rate:10.0f}{'':20}{quiet[0]:11.2f}{quiet[1]:8.2f}{quiet[2]:8.2f}"
+              f"{waits[2]:8.2f}")
+        print(f"{name:10}{'without one':14}{quiet_rate:10.0f}{'':20}{quiet[0]:11.2f}{quiet[1]:8.2f}{quiet[2]:8.2f}"
               f"  p99.9 with an end: {waits[2] / quiet[2]:.2f} of that", flush=True)
 
 

@@ -25,7 +25,10 @@ BATCH = 5000
 
 
 def strings(count):
-    return (("SET", b"key:%012d" % n, b"v" * 24 + b"%08d" % n) for n in range(count))
+    # As they are sent: there are many.
+    command = encode(("SET", "key:" + "#" * 12, "v" * 24 + "#" * 8))
+    command = command.replace(b"#" * 12, b"%012d").replace(b"#" * 8, b"%08d")
+    return (command % (n, n) for n in range(count))
 
 
 def expiring(count):
@@ -147,7 +150,7 @@ def fill(port, commands):
             batch.clear()
 
         for command in commands:
-            batch.append(encode(command))
+            batch.append(command if isinstance(command, bytes) else encode(command))
             if len(batch) == BATCH:
                 flush()
         flush()
