@@ -110,6 +110,10 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
         ValueRef::Series(_) => {
             Digest::of(&[b"series", &slotward_rdb::dump_detached(&value, false)])
         }
+        // Texts are dumped in their order.
+        ValueRef::Suggestions(_) => {
+            Digest::of(&[b"suggestions", &slotward_rdb::dump(&value, false)])
+        }
     };
     if let Some(at) = expires_at {
         digest.mix(Digest::of(&[b"expires", &at.0.to_le_bytes()]));

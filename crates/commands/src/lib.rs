@@ -49,6 +49,7 @@ mod sketch;
 mod sort;
 mod stream;
 mod string;
+mod suggest;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -125,6 +126,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         series::write::COMMANDS,
         series::read::COMMANDS,
         series::rules::COMMANDS,
+        suggest::COMMANDS,
     ]
     .into_iter()
     .flatten()

@@ -22,6 +22,7 @@ use std::ptr::NonNull;
 use slotward_json::Document;
 use slotward_series::Series;
 use slotward_sketch::Sketch;
+use slotward_suggest::Suggestions;
 use slotward_types::UnixMillis;
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
@@ -56,6 +57,7 @@ const VECTOR_SET: u8 = 9;
 const SKETCH: u8 = 10;
 const JSON: u8 = 11;
 const SERIES: u8 = 12;
+const SUGGESTIONS: u8 = 13;
 
 /// Marks, in an entry's number, that it has an expiry. Free because entries are aligned to 8.
 pub(crate) const VOLATILE: u64 = 1;
@@ -141,6 +143,8 @@ pub(crate) enum Payload<'a> {
     Json(Document),
     /// A time series.
     Series(Box<Series>),
+    /// Texts that complete what somebody types.
+    Suggestions(Box<Suggestions>),
 }
 
 impl<'a> Payload<'a> {
@@ -166,6 +170,7 @@ impl<'a> Payload<'a> {
             Payload::Sketch(_) => SKETCH,
             Payload::Json(_) => JSON,
             Payload::Series(_) => SERIES,
+            Payload::Suggestions(_) => SUGGESTIONS,
         }
     }
 
@@ -203,6 +208,7 @@ impl From<Value> for Payload<'static> {
             Value::Sketch(sketch) => Payload::Sketch(sketch),
             Value::Json(document) => Payload::Json(document),
             Value::Series(series) => Payload::Series(series),
+            Value::Suggestions(texts) => Payload::Suggestions(texts),
         }
     }
 }
@@ -355,6 +361,7 @@ impl<'a> EntryView<'a> {
             SKETCH => ValueRef::Sketch(unsafe { &*self.at::<Box<Sketch>>(offset) }),
             JSON => ValueRef::Json(unsafe { &*self.at::<Document>(offset) }),
             SERIES => ValueRef::Series(unsafe { &*self.at::<Box<Series>>(offset) }),
+            SUGGESTIONS => ValueRef::Suggestions(unsafe { &*self.at::<Box<Suggestions>>(offset) }),
             code => unreachable!("an entry of kind {code}"),
         }
     }
@@ -413,6 +420,7 @@ impl<'a> EntryView<'a> {
             ValueRef::Sketch(sketch) => size_of::<Sketch>() + sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => size_of::<Series>() + series.heap_bytes(),
+            ValueRef::Suggestions(texts) => size_of::<Suggestions>() + texts.heap_bytes(),
         }
     }
 }
@@ -427,7 +435,7 @@ unsafe impl Sync for Entry {}
 const _: () = {
     const fn shareable<T: Send + Sync>() {}
     shareable::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Box<VectorSet>)>();
-    shareable::<(Box<Sketch>, Box<Series>, Document)>();
+    shareable::<(Box<Sketch>, Box<Series>, Document, Box<Suggestions>)>();
 };
 
 impl Entry {
@@ -525,6 +533,9 @@ impl Entry {
             Payload::Sketch(sketch) => unsafe { view.at::<Box<Sketch>>(offset).write(sketch) },
             Payload::Json(document) => unsafe { view.at::<Document>(offset).write(document) },
             Payload::Series(series) => unsafe { view.at::<Box<Series>>(offset).write(series) },
+            Payload::Suggestions(texts) => unsafe {
+                view.at::<Box<Suggestions>>(offset).write(texts)
+            },
         }
     }
 
@@ -548,6 +559,9 @@ impl Entry {
             SKETCH => Payload::Sketch(unsafe { view.at::<Box<Sketch>>(offset).read() }),
             JSON => Payload::Json(unsafe { view.at::<Document>(offset).read() }),
             SERIES => Payload::Series(unsafe { view.at::<Box<Series>>(offset).read() }),
+            SUGGESTIONS => {
+                Payload::Suggestions(unsafe { view.at::<Box<Suggestions>>(offset).read() })
+            }
             _ => match view.value() {
                 ValueRef::String(Str::Int(value)) => Payload::Int(value),
                 ValueRef::String(Str::Bytes(bytes)) => Payload::Bytes(bytes),
@@ -708,6 +722,7 @@ impl Entry {
                 Payload::Sketch(sketch) => Value::Sketch(sketch),
                 Payload::Json(document) => Value::Json(document),
                 Payload::Series(series) => Value::Series(series),
+                Payload::Suggestions(texts) => Value::Suggestions(texts),
             };
             self.free();
             (value, expires_at)

@@ -3,6 +3,7 @@
 use slotward_json::Document;
 use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchKind};
+use slotward_suggest::Suggestions;
 use slotward_types::UnixMillis;
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
@@ -37,6 +38,8 @@ pub enum Kind {
     Json,
     /// A time series.
     Series,
+    /// Texts that complete what somebody types.
+    Suggestions,
 }
 
 impl Kind {
@@ -54,6 +57,7 @@ impl Kind {
             Kind::Sketch(kind) => kind.name(),
             Kind::Json => slotward_json::TYPE_NAME,
             Kind::Series => Series::TYPE,
+            Kind::Suggestions => Suggestions::TYPE,
         }
     }
 }
@@ -281,6 +285,8 @@ pub enum ValueRef<'a> {
     Json(&'a Document),
     /// A time series.
     Series(&'a Series),
+    /// Texts that complete what somebody types.
+    Suggestions(&'a Suggestions),
 }
 
 impl ValueRef<'_> {
@@ -298,6 +304,7 @@ impl ValueRef<'_> {
             ValueRef::Sketch(sketch) => Kind::Sketch(sketch.kind()),
             ValueRef::Json(_) => Kind::Json,
             ValueRef::Series(_) => Kind::Series,
+            ValueRef::Suggestions(_) => Kind::Suggestions,
         }
     }
 
@@ -320,6 +327,7 @@ impl ValueRef<'_> {
             ValueRef::VectorSet(_)
             | ValueRef::Sketch(_)
             | ValueRef::Series(_)
+            | ValueRef::Suggestions(_)
             | ValueRef::Json(_) => Encoding::Raw,
         }
     }
@@ -343,6 +351,7 @@ impl ValueRef<'_> {
             ValueRef::Sketch(sketch) => Value::Sketch(Box::new(sketch.clone())),
             ValueRef::Json(document) => Value::Json(document.clone()),
             ValueRef::Series(series) => Value::Series(Box::new(series.clone())),
+            ValueRef::Suggestions(texts) => Value::Suggestions(Box::new(texts.clone())),
         }
     }
 }
@@ -372,6 +381,8 @@ pub enum Value {
     Json(Document),
     /// A time series.
     Series(Box<Series>),
+    /// Texts that complete what somebody types.
+    Suggestions(Box<Suggestions>),
 }
 
 impl Value {
@@ -389,6 +400,7 @@ impl Value {
             Value::Sketch(sketch) => ValueRef::Sketch(sketch),
             Value::Json(document) => ValueRef::Json(document),
             Value::Series(series) => ValueRef::Series(series),
+            Value::Suggestions(texts) => ValueRef::Suggestions(texts),
         }
     }
 }

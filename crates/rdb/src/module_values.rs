@@ -9,6 +9,7 @@ use slotward_json::Document;
 use slotward_keyspace::{Value, VectorSet};
 use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchKind};
+use slotward_suggest::Suggestions;
 
 use crate::error::RdbError;
 use crate::input::Input;
@@ -51,6 +52,14 @@ pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
     out.number(END);
 }
 
+/// Writes suggestions with their kind and key.
+pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], texts: &Suggestions) {
+    begin(out, kind::MODULE_2, key);
+    out.number(modules::type_number(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
+    texts.save(&mut PartWriter(out));
+    out.number(END);
+}
+
 /// Reads a value behind its key.
 pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Found, RdbError> {
     let number = input.length()?;
@@ -65,6 +74,9 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Found, RdbError> {
         Found::Value(Value::Json(Document::load(version, &mut parts)?))
     } else if name == Series::TYPE && version <= Series::VERSION_READ_MAX {
         Found::Value(Value::Series(Box::new(Series::read(version, &mut parts)?)))
+    } else if name == Suggestions::TYPE && version <= Suggestions::VERSION {
+        let texts = Box::new(Suggestions::load(&mut parts, version)?);
+        if texts.is_empty() { Found::Empty } else { Found::Value(Value::Suggestions(texts)) }
     } else {
         modules::skip_parts(parts.0)?;
         return Ok(Found::Module(name));

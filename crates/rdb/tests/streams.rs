@@ -99,7 +99,7 @@ fn content(value: ValueRef<'_>) -> Content {
             Content::VectorSet(format!("{whole:?} {elements:?}"))
         }
         ValueRef::Json(document) => Content::Json(document.to_text()),
-        ValueRef::Sketch(_) | ValueRef::Series(_) => {
+        ValueRef::Sketch(_) | ValueRef::Series(_) | ValueRef::Suggestions(_) => {
             Content::Sketch(slotward_rdb::dump(&value, false))
         }
         ValueRef::ZSet(zset) => Content::ZSet(
@@ -279,6 +279,14 @@ fn value() -> impl Strategy<Value = Value> {
         texts().prop_map(|texts| {
             let text = format!("{:?}", texts.iter().map(Vec::len).collect::<Vec<_>>());
             Value::Json(Document::parse(&text).unwrap())
+        }),
+        texts().prop_map(|payloads| {
+            let mut texts = slotward_suggest::Suggestions::default();
+            texts.put(b"First", 0.1, false, None).unwrap();
+            for (number, payload) in payloads.iter().enumerate() {
+                texts.put(number.to_string().as_bytes(), 2.5, false, Some(payload)).unwrap();
+            }
+            Value::Suggestions(Box::new(texts))
         }),
         (prop::collection::btree_map(0u64..1000, -9.0..9.0, 0..60), any::<bool>(), texts())
             .prop_map(|(samples, is_plain, texts)| Value::Series(Box::new(series_of(

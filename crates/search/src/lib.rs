@@ -35,7 +35,6 @@ mod request;
 mod run;
 mod spell;
 mod store;
-mod suggest;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -61,6 +60,5 @@ pub use request::{
 };
 pub use run::{Batch, Column, Run};
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
-pub use suggest::{Completion, Suggestion, SuggestionGet, SuggestionPut, Suggestions};
 pub use text::StopWords;
 pub use value::Value;

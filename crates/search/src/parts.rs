@@ -1,24 +1,18 @@
 //! What Redis's search module has in common in all that it writes into files.
 
-use slotward_types::{InvalidParts, ReadParts, WriteParts};
-
-const DAMAGED: InvalidParts = InvalidParts("a name without its end");
+use slotward_types::WriteParts;
 
 /// Writes a text. Each ends with a zero byte.
 pub(crate) fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
     out.string(&[text, b"\0"].concat());
 }
 
-/// Reads such a text.
-pub(crate) fn read_text<R: ReadParts>(parts: &mut R) -> Result<Box<[u8]>, R::Error> {
-    let text = parts.string()?;
-    Ok(text.strip_suffix(b"\0").ok_or(DAMAGED)?.into())
-}
-
 /// Parts in memory, for tests.
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::VecDeque;
+
+    use slotward_types::{InvalidParts, ReadParts};
 
     use super::*;
 

@@ -7,6 +7,7 @@
 
 mod glob;
 mod id;
+mod mistakes;
 mod parts;
 mod slot;
 mod time;
@@ -14,6 +15,7 @@ mod wide;
 
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
+pub use mistakes::Mistakes;
 pub use parts::{InvalidParts, ReadParts, WriteParts};
 pub use slot::{InvalidSlot, Slot, hash_tag, slot_of};
 pub use time::{Millis, UnixMillis};

@@ -71,6 +71,7 @@ impl ValueRef<'_> {
             ValueRef::Json(document) => document.heap_bytes() >= BYTES_MIN,
             // Its chunks are shared, not copied.
             ValueRef::Series(series) => series.heap_bytes() >= BYTES_MIN,
+            ValueRef::Suggestions(texts) => texts.heap_bytes() >= BYTES_MIN,
         };
         is_large.then(|| Frozen::Copy(self.to_value()))
     }

@@ -3,6 +3,7 @@
 use slotward_json::Document;
 use slotward_series::Series;
 use slotward_sketch::SketchType;
+use slotward_suggest::Suggestions;
 use slotward_types::UnixMillis;
 
 use super::{Db, ExpiryPolicy};
@@ -256,6 +257,14 @@ impl Db<'_> {
         Ok(self.collection::<Own<Document>>(key)?.map(|own| &own.0))
     }
 
+    /// The suggestions at the key.
+    ///
+    /// # Errors
+    /// When the key holds another type.
+    pub fn suggestions(&mut self, key: &Key<'_>) -> Result<Option<&Suggestions>, WrongType> {
+        Ok(self.collection::<Own<Suggestions>>(key)?.map(|own| &own.0))
+    }
+
     /// The time series at the key, if it holds one. Does not count as a use of it, nor as a look.
     pub fn peek_series(&mut self, key: &Key<'_>) -> Option<&Series> {
         self.live(key)?;
@@ -292,6 +301,7 @@ impl Db<'_> {
             ValueRef::Sketch(sketch) => sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => series.heap_bytes(),
+            ValueRef::Suggestions(texts) => texts.heap_bytes(),
         };
         Some(ObjectInfo {
             encoding: view.encoding(),

@@ -6,6 +6,7 @@ use std::ptr::NonNull;
 use slotward_json::Document;
 use slotward_series::{Label, Series};
 use slotward_sketch::SketchType;
+use slotward_suggest::Suggestions;
 use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiryPolicy, Lent, SetExpiry};
@@ -251,6 +252,17 @@ impl<'a> Db<'a> {
         Ok(self.lend::<Own<Document>>(key)?.map(|own| &mut own.0))
     }
 
+    /// The suggestions at the key, to change them. Say [`Db::unchanged`] if they were not changed after all.
+    ///
+    /// # Errors
+    /// When the key holds another type.
+    pub fn suggestions_mut(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<Option<&mut Suggestions>, WrongType> {
+        Ok(self.lend::<Own<Suggestions>>(key)?.map(|own| &mut own.0))
+    }
+
     /// The time series at the key, to change all but its labels. Say [`Db::unchanged`] if it was not changed
     /// after all.
     ///
@@ -360,6 +372,7 @@ impl<'a> Db<'a> {
             ValueRef::Json(_) => false,
             // Nor does one go that has settings and labels.
             ValueRef::Series(_) => false,
+            ValueRef::Suggestions(texts) => texts.is_empty(),
         };
         if empty {
             drop(self.take_entry(self.index, key));
@@ -637,6 +650,7 @@ impl<'a> Db<'a> {
             ValueRef::Sketch(sketch) => sketch.heap_bytes() >> 10,
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
+            ValueRef::Suggestions(texts) => texts.len() * 2,
         };
         if elements >= GARBAGE_MIN {
             self.keyspace.add_to_free(entry.into_value().0);

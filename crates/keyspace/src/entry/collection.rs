@@ -5,10 +5,11 @@ use std::ptr::NonNull;
 use slotward_json::Document;
 use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchType};
+use slotward_suggest::Suggestions;
 
 use super::{
-    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, VECTOR_SET,
-    ZSET, payload_offset,
+    ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, SUGGESTIONS,
+    VECTOR_SET, ZSET, payload_offset,
 };
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 
@@ -127,6 +128,24 @@ impl Collection for Own<Series> {
 
     fn empty() -> Self {
         unreachable!("a time series is made by whoever knows its settings")
+    }
+}
+
+impl Collection for Own<Suggestions> {
+    const CODE: u8 = SUGGESTIONS;
+
+    fn payload(self) -> Payload<'static> {
+        Payload::Suggestions(Box::new(self.0))
+    }
+
+    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+        // SAFETY: the payload is a box, and a box is a pointer that is never null. What it points to has
+        // the same layout as this type.
+        Some(unsafe { payload.cast::<NonNull<Self>>().read() })
+    }
+
+    fn empty() -> Self {
+        Own(Suggestions::default())
     }
 }
 

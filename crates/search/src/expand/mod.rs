@@ -5,7 +5,6 @@ mod pattern;
 mod scan;
 mod trigrams;
 
-pub(crate) use fuzzy::mistakes_in_prefix;
 pub(crate) use pattern::Pattern;
 pub(crate) use scan::Scan;
 pub(crate) use trigrams::Trigrams;

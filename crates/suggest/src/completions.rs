@@ -4,12 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use slotward_types::{InvalidParts, ReadParts, WriteParts};
-
-use super::SuggestionGet;
-use crate::error::SearchError;
-use crate::expand::mistakes_in_prefix;
-use crate::parts::{read_text, write_text};
+use slotward_types::{InvalidParts, Mistakes, ReadParts, WriteParts};
 
 /// The longest text, in letters, as in Redis.
 const LETTERS_MAX: usize = 255;
@@ -17,12 +12,40 @@ const LETTERS_MAX: usize = 255;
 /// The score of a text that is exactly what was typed.
 const EXACT: f32 = i32::MAX as f32;
 
+/// What a text takes beside its letters: its counted allocation, and its places in two trees that are partly empty.
+const TEXT_BYTES: usize = 136;
+
+const DAMAGED: InvalidParts = InvalidParts("suggestions");
+
+/// Why a text is not added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    /// It has too many letters.
+    #[error("Suggestions are limited to {LETTERS_MAX} letters")]
+    TooLong,
+    /// Its score would be no number, as the sum of both infinities.
+    #[error("invalid score")]
+    Score,
+}
+
+/// What somebody has typed, and what he wants for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Typed<'a> {
+    /// The beginning of a text.
+    pub prefix: &'a [u8],
+    /// Whether a letter may be wrong.
+    pub is_fuzzy: bool,
+    /// How many completions are wanted at most.
+    pub count: usize,
+}
+
 /// Texts that complete what somebody types. The value of a key.
 #[derive(Debug, Clone, Default)]
 pub struct Suggestions {
     by_text: BTreeMap<Arc<Text>, Suggestion>,
     /// The same texts, the best first.
     by_score: BTreeSet<(Reverse<Score>, Arc<Text>)>,
+    heap_bytes: usize,
 }
 
 /// What is known of a text.
@@ -80,6 +103,12 @@ impl Text {
     fn written(&self) -> &[u8] {
         self.written.as_deref().unwrap_or(self.lower.as_bytes())
     }
+
+    /// What it takes in memory, with what is known of it.
+    fn heap_bytes(&self, known: &Suggestion) -> usize {
+        let more = [&self.written, &known.payload].into_iter().flatten();
+        TEXT_BYTES + self.lower.len() + more.map(|bytes| bytes.len()).sum::<usize>()
+    }
 }
 
 impl Suggestions {
@@ -103,7 +132,6 @@ impl Suggestions {
     /// # Errors
     /// When these are not the parts of suggestions.
     pub fn load<R: ReadParts>(parts: &mut R, version: u64) -> Result<Suggestions, R::Error> {
-        const DAMAGED: InvalidParts = InvalidParts("suggestions");
         let mut suggestions = Suggestions::default();
         for _ in 0..parts.number()? {
             let (text, score) = (read_text(parts)?, parts.double()? as f32);
@@ -123,6 +151,11 @@ impl Suggestions {
         self.by_text.is_empty()
     }
 
+    /// Bytes behind it, about.
+    pub fn heap_bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
     /// All texts, as they are saved.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Suggestion)> {
         self.by_text.iter().map(|(text, suggestion)| (text.written(), suggestion))
@@ -131,45 +164,53 @@ impl Suggestions {
     /// Adds a text, or changes what is known of it. Without a payload it keeps the one that it has.
     ///
     /// # Errors
-    /// When it is too long. The empty text completes nothing, so it is left out.
+    /// When it is too long, or its score is no number. The empty text completes nothing, so it is left out.
     pub fn put(
         &mut self,
         text: &[u8],
         score: f32,
         increments: bool,
         payload: Option<&[u8]>,
-    ) -> Result<(), SearchError> {
+    ) -> Result<(), Unfit> {
         if text.is_empty() {
             return Ok(());
         }
+        // No letter has more than four bytes.
+        if text.len() > 4 * LETTERS_MAX {
+            return Err(Unfit::TooLong);
+        }
         let key = Arc::new(Text::new(text));
         if key.lower.chars().count() > LETTERS_MAX {
-            let text = format!("Suggestions are limited to {LETTERS_MAX} letters");
-            return Err(SearchError::new(text));
+            return Err(Unfit::TooLong);
         }
-        let known = self.by_text.remove(&key);
-        if let Some(known) = &known {
-            self.by_score.remove(&(Reverse(Score(known.score)), key.clone()));
+        let before = self.by_text.get(&key).filter(|_| increments);
+        let score = before.map_or(score, |before| before.score + score);
+        if score.is_nan() {
+            return Err(Unfit::Score);
         }
-        let known = known.unwrap_or_default();
-        let score = if increments { known.score + score } else { score };
-        let payload = payload.filter(|payload| !payload.is_empty());
-        let payload = payload.map(Box::from).or(known.payload);
+        let kept = self.take(&key).and_then(|known| known.payload);
+        let payload = payload.filter(|payload| !payload.is_empty()).map(Box::from).or(kept);
+        let known = Suggestion { score, payload };
+        self.heap_bytes += key.heap_bytes(&known);
         self.by_score.insert((Reverse(Score(score)), key.clone()));
-        self.by_text.insert(key, Suggestion { score, payload });
+        self.by_text.insert(key, known);
         Ok(())
     }
 
     /// Removes a text. Says whether it was there.
     pub fn remove(&mut self, text: &[u8]) -> bool {
-        let key = Arc::new(Text::new(text));
-        let Some(known) = self.by_text.remove(&key) else { return false };
+        text.len() <= 4 * LETTERS_MAX && self.take(&Text::new(text)).is_some()
+    }
+
+    fn take(&mut self, text: &Text) -> Option<Suggestion> {
+        let (key, known) = self.by_text.remove_entry(text)?;
+        self.heap_bytes -= key.heap_bytes(&known);
         self.by_score.remove(&(Reverse(Score(known.score)), key));
-        true
+        Some(known)
     }
 
     /// The best completions of what was typed.
-    pub fn get(&self, request: &SuggestionGet<'_>) -> Vec<Completion> {
+    pub fn get(&self, request: &Typed<'_>) -> Vec<Completion> {
         let typed = String::from_utf8_lossy(request.prefix).to_lowercase();
         let mut best = if request.is_fuzzy {
             self.similar(&typed, request)
@@ -187,7 +228,7 @@ impl Suggestions {
 
     /// Looks at the texts that begin so, and at the best of all texts, whichever way ends sooner: few texts
     /// have a long beginning, and among the best there are many with a short one.
-    fn beginning<'s>(&'s self, typed: &str, request: &SuggestionGet<'_>) -> Best<'s> {
+    fn beginning<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let [mut here, mut there] = [Best::new(request.count), Best::new(request.count)];
         let mut alike =
             self.from(typed).take_while(|text| text.lower.starts_with(typed)).peekable();
@@ -210,11 +251,11 @@ impl Suggestions {
     }
 
     /// Texts that begin so but for one letter.
-    fn similar<'s>(&'s self, typed: &str, request: &SuggestionGet<'_>) -> Best<'s> {
+    fn similar<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let mut best = Best::new(request.count);
         let mut texts = self.from("");
         while let Some(text) = texts.next() {
-            match mistakes_in_prefix(typed, 1, &text.lower) {
+            match mistakes_in_prefix(typed, &text.lower) {
                 Ok(Some(mistakes)) => {
                     best.add(self.score(text, typed, mistakes, request.prefix), text);
                 }
@@ -246,6 +287,36 @@ impl Suggestions {
         let missing = len.abs_diff(typed_len) as f32;
         self.by_text[text].score * mistakes / (1.0 + missing).sqrt()
     }
+}
+
+/// Writes a text. Each ends with a zero byte.
+fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
+    out.string(&[text, b"\0"].concat());
+}
+
+fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
+    let mut text = parts.string()?;
+    if text.pop() == Some(0) { Ok(text) } else { Err(DAMAGED.into()) }
+}
+
+/// How many letters are wrong in the beginning of a text, if it should be this word. None, if more than one.
+///
+/// # Errors
+/// When no text fits that begins with the returned number of bytes.
+fn mistakes_in_prefix(word: &str, text: &str) -> Result<Option<u32>, usize> {
+    let mut mistakes = Mistakes::new(word);
+    let mut fewest = mistakes.now();
+    for (at, letter) in text.char_indices() {
+        mistakes.add(letter);
+        fewest = fewest.min(mistakes.now());
+        if fewest > 1 && mistakes.least() > 1 {
+            return Err(at + letter.len_utf8());
+        }
+        if fewest == 0 || mistakes.least() > 1 {
+            break;
+        }
+    }
+    Ok((fewest <= 1).then_some(fewest as u32))
 }
 
 /// The first text behind all that begin so.

@@ -1,0 +1,191 @@
+//! `FT.SUG…`: texts that complete what somebody types. They are the value of a key, and belong to no index.
+//!
+//! Replies and errors are those of Redis's module, which have no `ERR` in front.
+
+use slotward_keyspace::Value;
+use slotward_suggest::{Suggestions, Typed, Unfit};
+
+use crate::arg::Arg;
+use crate::call::Call;
+use crate::command::{Arity, Command, Flags, Group, Run};
+use crate::error::CmdError;
+use crate::keys::{Access, Keys};
+use crate::number::{parse_double, parse_integer};
+
+/// The longest beginning that is looked for.
+const PREFIX_BYTES_MAX: usize = 200;
+/// Completions of a reply, unless `MAX` says something else.
+const COUNT: usize = 5;
+
+const KEY: Arg = Arg::key("key");
+
+const fn suggest_command(
+    name: &'static str,
+    arity: Arity,
+    flags: Flags,
+    run: fn(&mut Call<'_>) -> Result<(), CmdError>,
+) -> Command {
+    let (group, run, complexity) = (Group::Search, Run::Data(run), "O(log(N)) with N texts.");
+    Command { name, arity, flags, group, since: "1.0.0", complexity, run, ..Command::BLANK }
+}
+
+/// Rows of the family.
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        keys: &[Keys::at(1, Access::CHANGE)],
+        args: &[
+            KEY,
+            Arg::string("string"),
+            Arg::double("score"),
+            Arg::word("increment-score", "INCR").optional(),
+            Arg::string("payload").token("PAYLOAD").optional(),
+        ],
+        summary: "Adds a text that completes what somebody types. Returns how many there are.",
+        script: "> FT.SUGADD s hello 1\n1\n> FT.SUGADD s help 2 PAYLOAD p\n2\n\
+            > FT.SUGADD s hello 9 INCR\n2\n> FT.SUGGET s he WITHSCORES MAX 1\n1) hello\n2) 5\n\
+            > TYPE s\ntrietype0\n> FT.SUGADD s a x\n(error) invalid score\n\
+            > FT.SUGADD s a 1 FOO\n(error) Unknown argument `FOO`\n",
+        ..suggest_command("ft.sugadd", Arity::AtLeast(4), Flags::WRITE.and(Flags::DENYOOM), add)
+    },
+    Command {
+        keys: &[Keys::at(1, Access::READ)],
+        args: &[
+            KEY,
+            Arg::string("prefix"),
+            Arg::word("fuzzy", "FUZZY").optional(),
+            Arg::word("withscores", "WITHSCORES").optional(),
+            Arg::word("withpayloads", "WITHPAYLOADS").optional(),
+            Arg::integer("max").token("MAX").optional(),
+        ],
+        summary: "Returns the best texts that begin so.",
+        complexity: "O(N) with N texts that begin so, at worst.",
+        script: "> FT.SUGADD s hello 1\n1\n> FT.SUGADD s help 2 PAYLOAD p\n2\n\
+            > FT.SUGGET s HE WITHPAYLOADS\n1) help\n2) p\n3) hello\n4) (nil)\n\
+            > FT.SUGGET s jello FUZZY\n1) hello\n\
+            > FT.SUGGET s he MAX 0\n(error) MAX: Value is outside acceptable bounds\n",
+        ..suggest_command("ft.sugget", Arity::AtLeast(3), Flags::READ, get)
+    },
+    Command {
+        keys: &[Keys::at(1, Access::CHANGE)],
+        args: &[KEY, Arg::string("string")],
+        summary: "Removes a text that completes what somebody types.",
+        script: "> FT.SUGADD s hello 1\n1\n> FT.SUGDEL s help\n0\n> FT.SUGDEL s hello\n1\n\
+            > EXISTS s\n0\n",
+        ..suggest_command("ft.sugdel", Arity::Exactly(3), Flags::WRITE, remove)
+    },
+    Command {
+        keys: &[Keys::at(1, Access::PEEK)],
+        args: &[KEY],
+        summary: "Tells how many texts there are that complete what somebody types.",
+        complexity: "O(1)",
+        script: "> FT.SUGADD s hello 1\n1\n> FT.SUGLEN s\n1\n> FT.SUGLEN absent\n0\n",
+        ..suggest_command("ft.suglen", Arity::Exactly(2), Flags::READ, len)
+    },
+];
+
+fn refusal(why: Unfit) -> CmdError {
+    CmdError::Other(why.to_string().into())
+}
+
+fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let (key, text, options) = (call.key(1), call.arg(2), call.argv.from(4));
+    let score = parse_double(call.arg(3)).ok_or_else(|| refusal(Unfit::Score))? as f32;
+    let (mut increments, mut payload, mut words) = (false, None, options.iter());
+    while let Some(word) = words.next() {
+        if word.eq_ignore_ascii_case(b"INCR") {
+            increments = true;
+        } else if word.eq_ignore_ascii_case(b"PAYLOAD") {
+            let missing = "Invalid payload: Expected an argument, but none provided";
+            payload = Some(words.next().ok_or(CmdError::text(missing))?);
+        } else {
+            let word = String::from_utf8_lossy(word);
+            return Err(CmdError::Other(format!("Unknown argument `{word}`").into()));
+        }
+    }
+    let put = |texts: &mut Suggestions| {
+        texts.put(text, score, increments, payload).map(|()| texts.len()).map_err(refusal)
+    };
+    let len = if let Some(texts) = call.db.suggestions_mut(&key)? {
+        let len = put(texts);
+        if len.is_err() || text.is_empty() {
+            call.db.unchanged();
+        }
+        len?
+    } else {
+        let mut texts = Box::<Suggestions>::default();
+        let len = put(&mut texts)?;
+        if len > 0 {
+            call.db.insert(&key, Value::Suggestions(texts), None);
+        }
+        len
+    };
+    if !text.is_empty() {
+        call.effects.changed(1);
+    }
+    call.reply.integer(len as i64);
+    Ok(())
+}
+
+fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let (key, prefix, options) = (call.key(1), call.arg(2), call.argv.from(3));
+    if prefix.len() > PREFIX_BYTES_MAX {
+        return Err(CmdError::text("Invalid query length"));
+    }
+    let mut typed = Typed { prefix, is_fuzzy: false, count: COUNT };
+    let (mut with_scores, mut with_payloads, mut words) = (false, false, options.iter());
+    while let Some(word) = words.next() {
+        match word.to_ascii_uppercase().as_slice() {
+            b"FUZZY" => typed.is_fuzzy = true,
+            b"WITHSCORES" => with_scores = true,
+            b"WITHPAYLOADS" => with_payloads = true,
+            b"MAX" => typed.count = count(words.next()).map_err(CmdError::text)?,
+            _ => {
+                let word = String::from_utf8_lossy(word);
+                return Err(CmdError::Other(format!("Unrecognized argument: {word}").into()));
+            }
+        }
+    }
+    // A key that is not there has no texts, as in Redis 8. Redis Stack replies nil.
+    let found = call.db.suggestions(&key)?.map(|texts| texts.get(&typed)).unwrap_or_default();
+    call.reply.array(found.len() * (1 + usize::from(with_scores) + usize::from(with_payloads)));
+    for completion in found {
+        call.reply.bulk(&completion.text);
+        if with_scores {
+            call.reply.double(completion.score.into());
+        }
+        if with_payloads {
+            call.reply.bulk_or_null(completion.payload.as_deref());
+        }
+    }
+    Ok(())
+}
+
+/// What stands behind `MAX`.
+fn count(word: Option<&[u8]>) -> Result<usize, &'static str> {
+    let word = word.ok_or("MAX: Expected an argument, but none provided")?;
+    let count = parse_integer(word).ok_or("MAX: Could not convert argument to expected type")?;
+    let count = usize::try_from(count).ok().filter(|count| *count > 0);
+    count.ok_or("MAX: Value is outside acceptable bounds")
+}
+
+fn remove(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let (key, text) = (call.key(1), call.arg(2));
+    let is_removed = call.db.suggestions_mut(&key)?.map(|texts| texts.remove(text));
+    match is_removed {
+        Some(true) => {
+            call.db.remove_if_empty(&key);
+            call.effects.changed(1);
+        }
+        Some(false) => call.db.unchanged(),
+        None => {}
+    }
+    call.reply.integer((is_removed == Some(true)).into());
+    Ok(())
+}
+
+fn len(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let key = call.key(1);
+    let len = call.db.suggestions(&key)?.map_or(0, Suggestions::len);
+    call.reply.integer(len as i64);
+    Ok(())
+}
