@@ -10,7 +10,8 @@
 //! - Patterns (`*ion`, `%word%`) fit words, not stems. A phrase with the same word twice wants it twice.
 //! - Signs in tags need no backslash unless they mean something. `3-2` in an expression is one.
 //! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first and last words of a text.
-//! - `GEOSHAPE` is refused, and so is the language `chinese`.
+//! - A point is within itself, and a document with an unfit shape is not indexed.
+//! - The language `chinese` is refused.
 //!
 //! **Invariants:** a query sees each document that existed when it began, once. Memory for an answer is
 //! limited before it is taken, and so is nesting. A document is indexed as a whole or not at all.
@@ -33,6 +34,7 @@ mod plan;
 mod query;
 mod request;
 mod run;
+mod shape;
 mod spell;
 mod store;
 #[cfg(test)]
@@ -59,6 +61,7 @@ pub use request::{
     AggregateRequest, CursorOptions, RequestOptions, Returned, SearchRequest, Settings, SortBy,
 };
 pub use run::{Batch, Column, Run};
+pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
 pub use text::StopWords;
 pub use value::Value;

@@ -344,7 +344,7 @@ impl Index {
             }
             Columns::Text(Some(column)) => column.get(doc),
             Columns::Tag(tags) => tags.get(doc),
-            Columns::Text(None) | Columns::Geo(_) | Columns::Vector(_) => None,
+            Columns::Text(None) | Columns::Geo(_) | Columns::Shape(_) | Columns::Vector(_) => None,
         };
         let Some(text) = text else { return Value::Null };
         // JSON documents can have several tags. The first stands for all, as in Redis's older dialects.

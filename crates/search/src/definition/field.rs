@@ -1,6 +1,7 @@
 //! A field of an index and its options.
 
 use super::vector::VectorOptions;
+use crate::shape::Surface;
 
 /// A field of an index.
 #[derive(Debug, Clone, PartialEq)]
@@ -34,6 +35,8 @@ pub enum FieldKind {
     Numeric,
     /// Places on earth.
     Geo,
+    /// Points and polygons.
+    Shape(Surface),
     /// Vectors, found by distance.
     Vector(VectorOptions),
 }
@@ -72,6 +75,7 @@ impl FieldKind {
             FieldKind::Tag(_) => "TAG",
             FieldKind::Numeric => "NUMERIC",
             FieldKind::Geo => "GEO",
+            FieldKind::Shape(_) => "GEOSHAPE",
             FieldKind::Vector(_) => "VECTOR",
         }
     }

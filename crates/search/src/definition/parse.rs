@@ -7,6 +7,7 @@ use super::{
 use crate::arguments::{Arguments, OUTSIDE};
 use crate::error::{SearchError, text};
 use crate::index::Filter;
+use crate::shape::Surface;
 use crate::text::StopWords;
 
 impl Definition {
@@ -129,7 +130,11 @@ impl Definition {
             b"NUMERIC" => FieldKind::Numeric,
             b"GEO" => FieldKind::Geo,
             b"VECTOR" => FieldKind::Vector(VectorOptions::parse(arguments)?),
-            b"GEOSHAPE" => return Err(SearchError::new("GEOSHAPE fields are not supported")),
+            b"GEOSHAPE" if arguments.has("FLAT") => FieldKind::Shape(Surface::Flat),
+            b"GEOSHAPE" => {
+                arguments.has("SPHERICAL");
+                FieldKind::Shape(Surface::Spherical)
+            }
             _ => {
                 let name = text(name);
                 return Err(SearchError::new(format!("Invalid field type for field `{name}`")));

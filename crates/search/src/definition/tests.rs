@@ -45,7 +45,7 @@ fn mistakes_are_told_as_in_redis() {
              metaphone (dm). Supported languages: English (en), French (fr), Portuguese (pt) and \
              Spanish (es)",
         ),
-        ("SCHEMA t GEOSHAPE", "GEOSHAPE fields are not supported"),
+        ("SCHEMA t GEOSHAPE ROUND", "Field `ROUND` does not have a type"),
         ("SCHEMA t TEXT SORTABLE WEIGHT 2", "Invalid field type for field `WEIGHT`"),
         (
             "SCHEMA t NUMERIC INDEXMISSING SORTABLE NOINDEX",

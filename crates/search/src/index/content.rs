@@ -1,12 +1,14 @@
 //! Checks what a document has in a field, before anything of it is indexed.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use crate::arguments::parse;
 use crate::definition::{Field, FieldKind, VectorOptions};
 use crate::document::{Content as Raw, Item};
 use crate::error::{SearchError, text as show};
 use crate::fields::is_place;
+use crate::shape::{Shape, Surface};
 
 /// What a document has in a field, in the form in which it is indexed.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,6 +18,7 @@ pub(super) enum Content<'d> {
     Numbers(Vec<f64>),
     /// Longitudes and latitudes.
     Places(Vec<(f64, f64)>),
+    Shape(Arc<Shape>),
     Vector(Cow<'d, [u8]>),
 }
 
@@ -26,7 +29,7 @@ impl Content<'_> {
             Content::Texts(texts) => texts.is_empty(),
             Content::Numbers(numbers) => numbers.is_empty(),
             Content::Places(places) => places.is_empty(),
-            Content::Vector(_) => false,
+            Content::Shape(_) | Content::Vector(_) => false,
         }
     }
 }
@@ -44,6 +47,7 @@ pub(super) fn read<'d>(field: &Field, raw: &'d Raw<'_>) -> Result<Content<'d>, S
             Content::Numbers(items.iter().map(numeric).collect::<Result<_, _>>()?)
         }
         FieldKind::Geo => Content::Places(items.iter().map(place).collect::<Result<_, _>>()?),
+        FieldKind::Shape(surface) => Content::Shape(shape(*surface, raw)?.into()),
         FieldKind::Vector(options) => vector(options, raw)?,
     })
 }
@@ -99,6 +103,14 @@ fn place(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
         )));
     }
     Ok((longitude, latitude))
+}
+
+fn shape(surface: Surface, raw: &Raw<'_>) -> Result<Shape, SearchError> {
+    let Raw::One(item) = raw else {
+        return Err(SearchError::new("Invalid JSON type: A GEOSHAPE field takes one shape"));
+    };
+    Shape::parse(text(item).ok_or_else(|| unfit(item))?, surface)
+        .map_err(|why| SearchError::new(format!("Error indexing geoshape: {why}")))
 }
 
 fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, SearchError> {

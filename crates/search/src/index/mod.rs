@@ -14,6 +14,7 @@ use crate::document::{DocNumber, Document, Locator};
 use crate::documents::{Documents, Weights};
 use crate::error::SearchError;
 use crate::fields::{GeoField, NumericField, StringColumn, TagField};
+use crate::shape::ShapeField;
 use crate::text::{Analysis, SweepPlace, TextIndex};
 use crate::vector::VectorField;
 use content::{Content, read};
@@ -61,6 +62,7 @@ pub(crate) enum Columns {
     Tag(TagField),
     Numeric(NumericField),
     Geo(GeoField),
+    Shape(ShapeField),
     Vector(VectorField),
 }
 
@@ -147,6 +149,7 @@ impl Index {
                 }
                 FieldKind::Numeric => Columns::Numeric(NumericField::default()),
                 FieldKind::Geo => Columns::Geo(GeoField::default()),
+                FieldKind::Shape(_) => Columns::Shape(ShapeField::default()),
                 FieldKind::Vector(options) => Columns::Vector(VectorField::new(self.seed, options)),
             };
             let missing = field.index_missing.then(RoaringBitmap::new);
@@ -390,6 +393,8 @@ impl Columns {
             (Columns::Numeric(numbers), _) => numbers.set(doc, &[]),
             (Columns::Geo(places), Content::Places(values)) => places.set(doc, values),
             (Columns::Geo(places), _) => places.set(doc, &[]),
+            (Columns::Shape(shapes), Content::Shape(shape)) => shapes.set(doc, Some(shape)),
+            (Columns::Shape(shapes), _) => shapes.set(doc, None),
             (Columns::Vector(vectors), Content::Vector(vector)) => vectors.set(doc, Some(vector)),
             (Columns::Vector(vectors), Content::Numbers(numbers)) => {
                 let vector = vectors.encode(numbers);

@@ -21,6 +21,8 @@ pub struct Sizes {
     pub numbers: usize,
     /// `GEO` fields.
     pub places: usize,
+    /// `GEOSHAPE` fields.
+    pub shapes: usize,
     /// `VECTOR` fields.
     pub vectors: usize,
 }
@@ -28,8 +30,9 @@ pub struct Sizes {
 impl Sizes {
     /// All of it.
     pub fn total(&self) -> usize {
-        let Sizes { documents, terms, postings, texts, tags, numbers, places, vectors } = self;
-        documents + terms + postings + texts + tags + numbers + places + vectors
+        let Sizes { documents, terms, postings, texts, tags, numbers, places, shapes, vectors } =
+            self;
+        documents + terms + postings + texts + tags + numbers + places + shapes + vectors
     }
 }
 
@@ -53,6 +56,7 @@ impl Index {
                 Columns::Tag(tags) => sizes.tags += tags.heap_bytes(),
                 Columns::Numeric(numbers) => sizes.numbers += numbers.heap_bytes(),
                 Columns::Geo(places) => sizes.places += places.heap_bytes(),
+                Columns::Shape(shapes) => sizes.shapes += shapes.heap_bytes(),
                 Columns::Vector(vectors) => sizes.vectors += vectors.heap_bytes(),
             }
         }

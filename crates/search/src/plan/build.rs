@@ -64,6 +64,10 @@ impl<'i> Builder<'i> {
                 Cursor::new(CursorKind::Optional(self.cursor(node).into()), end)
             }
             Kind::Numeric(..) | Kind::Geo(..) => self.range(&node.kind),
+            Kind::Shape(filter) => match self.docs().zip(self.columns(&filter.field)) {
+                Some((docs, _)) => Cursor::new(CursorKind::Docs(docs.iter()), docs.len()),
+                None => Cursor::nothing(),
+            },
             Kind::Tag(name, values) => return self.tags(name, values, weight),
             Kind::Missing(name) => self.missing(name),
             Kind::Within(_) => match self.prepared.next() {

@@ -1,5 +1,5 @@
 //! What has to be found out before documents are read: words that fit patterns, vectors within a distance,
-//! and documents of ranges so small that nobody should look at all others.
+//! shapes, and documents of ranges so small that nobody should look at all others.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use crate::expand::{Pattern, Scan};
 use crate::fields::{Circle, NumericField, Range};
 use crate::index::{Columns, Index};
 use crate::query::{Kind, Node, TagValue, Within};
+use crate::shape::ShapeSearch;
 use crate::vector::{Accepted, VectorField, VectorSearch, Wanted};
 
 /// The most words or tags that a pattern stands for. What fits beyond is left out, as in Redis.
@@ -53,6 +54,7 @@ enum Task {
     Within(Box<[u8]>, VectorSearch),
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
+    Shapes(Box<[u8]>, ShapeSearch),
     AllTags(Box<[u8]>, Vec<Box<[u8]>>),
 }
 
@@ -68,6 +70,10 @@ impl Preparation {
             Kind::Pattern(pattern) => self.tasks.push_back(Task::Words(scan(pattern))),
             Kind::Numeric(name, range) => self.tasks.push_back(Task::Numeric(name.clone(), *range)),
             Kind::Geo(name, circle) => self.tasks.push_back(Task::Geo(name.clone(), *circle)),
+            Kind::Shape(filter) => {
+                let search = ShapeSearch::new(filter.relation, filter.shape.clone());
+                self.tasks.push_back(Task::Shapes(filter.field.clone(), search));
+            }
             Kind::Within(Within { field, radius, vector, epsilon, distance_as, .. }) => {
                 let named = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
                 self.distances.extend(named);
@@ -187,6 +193,10 @@ impl Task {
                 let count = field.count(&area);
                 Some(collect(field.cells(), count, || field.docs_near(&area), budget))
             }
+            Task::Shapes(name, search) => match index.columns(name) {
+                Some(Columns::Shape(field)) => search.run(field, budget).map(Prepared::Docs),
+                _ => Some(Prepared::Docs(RoaringBitmap::new())),
+            },
             Task::AllTags(name, tags) => {
                 let mut docs = RoaringBitmap::new();
                 if let Some(Columns::Tag(field)) = index.columns(name) {

@@ -97,6 +97,10 @@ impl Writer<'_> {
                 circle.radius,
                 circle.unit.name()
             )),
+            Kind::Shape(filter) => {
+                let (relation, shape) = (filter.relation as u8 + 1, text(&filter.written));
+                self.line(&format!("GEOSHAPE{{{relation} {shape}}}{attributes}"));
+            }
             Kind::Tag(name, values) => self.tags(&text(name), values, &close),
             Kind::Missing(name) => self.line(&format!("ISMISSING{{{}}}", text(name))),
             Kind::Within(within) => self.line(&format!("VECTOR {{{within}}}{attributes}")),

@@ -9,12 +9,15 @@ mod parser;
 mod tests;
 mod values;
 
+use std::sync::Arc;
+
 pub(crate) use expansion::Expansion;
 
 use crate::definition::Language;
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::fields::{Circle, Range};
+use crate::shape::{Relation, Shape};
 
 /// The deepest nesting. Parser and plan use the stack for each level.
 const DEPTH_MAX: usize = 100;
@@ -24,6 +27,9 @@ const NODES_MAX: usize = 10_000;
 
 /// The most tags of a query. All of a field are looked up once and put together.
 const TAGS_MAX: usize = 1_000_000;
+
+/// The most text of all shapes of a query. Each part that names a parameter reads it again.
+const SHAPE_BYTES_MAX: usize = 2 << 20;
 
 /// A version of the query language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -168,6 +174,8 @@ pub(crate) enum Kind {
     Optional(Box<Node>),
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
+    /// `[WITHIN $shape]` and its like.
+    Shape(Box<ShapeFilter>),
     Tag(Box<[u8]>, Vec<TagValue>),
     Missing(Box<[u8]>),
     /// `[VECTOR_RANGE …]`
@@ -184,6 +192,15 @@ pub(crate) struct Within {
     pub(crate) param: Box<[u8]>,
     pub(crate) epsilon: Option<f64>,
     pub(crate) distance_as: Option<Box<[u8]>>,
+}
+
+/// Documents whose shape lies in some way to another one.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ShapeFilter {
+    pub(crate) field: Box<[u8]>,
+    pub(crate) relation: Relation,
+    pub(crate) shape: Arc<Shape>,
+    pub(crate) written: Box<[u8]>,
 }
 
 /// One of the tags between braces.

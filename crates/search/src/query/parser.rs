@@ -24,6 +24,7 @@ pub(super) struct Parser<'q> {
     depth: usize,
     nodes: usize,
     pub(super) tags: usize,
+    pub(super) shape_bytes: usize,
     /// Whether the last part ended with attributes.
     has_attributes: bool,
 }
@@ -49,6 +50,7 @@ impl Query {
             depth: 0,
             nodes: 0,
             tags: 0,
+            shape_bytes: 0,
             has_attributes: false,
         };
         let mut root = parser.whole()?;

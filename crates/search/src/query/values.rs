@@ -2,12 +2,13 @@
 
 use super::lexer::Token;
 use super::parser::{Parser, unescape};
-use super::{Kind, Node, TAGS_MAX, TagValue, Within};
+use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, Within};
 use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
 use crate::error::SearchError;
 use crate::expand::Pattern;
 use crate::fields::{Circle, GeoUnit, Range, is_place};
+use crate::shape::{Relation, Shape, Surface};
 
 /// What a parameter is called.
 type Name = Box<[u8]>;
@@ -16,7 +17,7 @@ type Name = Box<[u8]>;
 type Item<'q> = (&'q [u8], usize);
 
 impl<'q> Parser<'q> {
-    /// `[from to]`, `[longitude latitude radius unit]` or `[VECTOR_RANGE radius $vector]`
+    /// `[from to]`, `[longitude latitude radius unit]`, `[WITHIN $shape]` or `[VECTOR_RANGE radius $vector]`
     pub(super) fn range(&mut self, name: &[u8]) -> Result<Node, SearchError> {
         self.take();
         let items = self.items()?;
@@ -38,6 +39,12 @@ impl<'q> Parser<'q> {
             [one] if self.options.dialect != super::Dialect::One => {
                 let value = self.number(one)?;
                 Ok(Node::new(Kind::Numeric(name, Range::closed(value, value))))
+            }
+            [(word, _), shape]
+                if self.options.dialect != super::Dialect::One
+                    && let Some(relation) = Relation::named(word) =>
+            {
+                self.shape(name, relation, shape)
             }
             [from, to] => {
                 let [(min, with_min), (max, with_max)] = [self.limit(from)?, self.limit(to)?];
@@ -64,6 +71,32 @@ impl<'q> Parser<'q> {
                 Err(self.error_with((near, self.lexer.at - 1)))
             }
         }
+    }
+
+    /// The shape in a parameter. A query for a field of another type finds nothing.
+    fn shape(
+        &mut self,
+        field: Name,
+        relation: Relation,
+        item: Item<'q>,
+    ) -> Result<Node, SearchError> {
+        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_with(item)) };
+        let written = self.param(param)?;
+        self.shape_bytes += written.len();
+        if self.shape_bytes > SHAPE_BYTES_MAX {
+            return Err(SearchError::new(format!(
+                "Query has more than {SHAPE_BYTES_MAX} bytes of shapes"
+            )));
+        }
+        let surface = match self.definition.field(&field).map(|at| &self.definition.fields[at].kind)
+        {
+            Some(FieldKind::Shape(surface)) => *surface,
+            _ => Surface::Flat,
+        };
+        let shape = Shape::parse(written, surface)
+            .map_err(|why| SearchError::new(format!("Error querying geoshape index: {why}")))?;
+        let filter = ShapeFilter { field, relation, shape: shape.into(), written: written.into() };
+        Ok(Node::new(Kind::Shape(filter.into())))
     }
 
     /// `@name==5` and its like.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use slotward_rdb::{ModuleData, Writer};
 use slotward_search::{
     Definition, Dictionaries, Field, FieldKind, IndexOptions, KeyType, Metric, NumberType,
-    SearchError, VectorAlgorithm, VectorOptions,
+    SearchError, Surface, VectorAlgorithm, VectorOptions,
 };
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -70,6 +70,7 @@ mod index_bit {
     pub(super) const ALIASES: u64 = 0x4000;
     pub(super) const VECTORS: u64 = 0x8000;
     pub(super) const SUFFIXES: u64 = 0x1_0000;
+    pub(super) const SHAPES: u64 = 0x4_0000;
     pub(super) const TEXTS: u64 = 0x8_0000;
 }
 
@@ -412,7 +413,10 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
             }
         }
         kind::VECTOR => read_vector(parts, words)?,
-        kind::SHAPE => return Err(InvalidParts("a GEOSHAPE field").into()),
+        kind::SHAPE => {
+            say("GEOSHAPE");
+            say(if parts.number()? == 0 { Surface::Flat } else { Surface::Spherical }.name());
+        }
         _ => return Err(InvalidParts("a field of several types").into()),
     }
     for (bit, word) in [
@@ -424,8 +428,9 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
         (field_bit::UNNORMALIZED, "UNF"),
         (field_bit::NO_INDEX, "NOINDEX"),
     ] {
-        // Numbers are always sorted as they are.
-        let is_said = options & bit != 0 && (word != "UNF" || kind != kind::NUMERIC);
+        // Numbers and places are always sorted as they are.
+        let is_said =
+            options & bit != 0 && (word != "UNF" || ![kind::NUMERIC, kind::GEO].contains(&kind));
         words.extend(is_said.then(|| word.as_bytes().to_vec()));
     }
     Ok(())
@@ -677,6 +682,7 @@ fn index_flags(definition: &Definition) -> u64 {
         (index_bit::TEMPORARY, definition.temporary_seconds.is_some()),
         (index_bit::ALIASES, any(|field| field.name != field.source)),
         (index_bit::VECTORS, any(|field| matches!(field.kind, FieldKind::Vector(_)))),
+        (index_bit::SHAPES, any(|field| matches!(field.kind, FieldKind::Shape(_)))),
         (index_bit::SUFFIXES, any(has_suffixes)),
         (index_bit::TEXTS, any(has_texts)),
         (index_bit::PHONETIC, any(is_phonetic)),
@@ -734,6 +740,7 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
         FieldKind::Tag(options) => (kind::TAG, false, options.suffixes),
         FieldKind::Numeric => (kind::NUMERIC, false, false),
         FieldKind::Geo => (kind::GEO, false, false),
+        FieldKind::Shape(_) => (kind::SHAPE, false, false),
         FieldKind::Vector(_) => (kind::VECTOR, false, false),
     };
     out.number(kind);
@@ -766,6 +773,7 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
             out.string(&[options.separator.unwrap_or(0)]);
         }
         FieldKind::Numeric | FieldKind::Geo => {}
+        FieldKind::Shape(surface) => out.number(u64::from(*surface == Surface::Spherical)),
         FieldKind::Vector(options) => write_vector(out, options),
     }
 }
@@ -832,6 +840,8 @@ mod tests {
             "NOHL MAXTEXTFIELDS TEMPORARY 9 LANGUAGE french SCORE 0.5 SCORE_FIELD s SCHEMA a TEXT \
              INDEXEMPTY INDEXMISSING",
             "SCHEMA a TEXT PHONETIC dm:en",
+            "SCHEMA a GEOSHAPE FLAT b GEOSHAPE INDEXMISSING c GEOSHAPE SPHERICAL NOINDEX",
+            "ON JSON SCHEMA $.a AS a GEO SORTABLE $.b AS b GEOSHAPE SORTABLE",
             "FILTER @a>1 LANGUAGE_FIELD l PAYLOAD_FIELD p SKIPINITIALSCAN SCHEMA a NUMERIC",
             "SCHEMA v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE",
             "SCHEMA v VECTOR HNSW 12 TYPE FLOAT64 DIM 3 DISTANCE_METRIC IP M 20 EF_CONSTRUCTION 100 \

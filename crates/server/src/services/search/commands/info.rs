@@ -173,6 +173,7 @@ fn write_field(reply: &mut Reply, field: &Field) {
     match &field.kind {
         FieldKind::Text(options) => map.double("WEIGHT", options.weight),
         FieldKind::Tag(options) => map.text("SEPARATOR", options.separator.as_slice()),
+        FieldKind::Shape(surface) => map.text("coord_system", surface.name().as_bytes()),
         FieldKind::Vector(options) => {
             let hnsw = match &options.algorithm {
                 VectorAlgorithm::Flat => None,
@@ -225,7 +226,7 @@ fn write_sizes(map: &mut Map<'_>, sizes: &Sizes, key_bytes: usize) {
         ("vector_index_sz_mb", sizes.vectors),
         // Places of words are counted with the rest of the postings.
         ("offset_vectors_sz_mb", 0),
-        ("geoshapes_sz_mb", 0),
+        ("geoshapes_sz_mb", sizes.shapes),
         ("doc_table_size_mb", sizes.documents),
         ("sortable_values_size_mb", sizes.texts),
         ("key_table_size_mb", key_bytes),

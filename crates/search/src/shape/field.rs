@@ -1,0 +1,125 @@
+//! The shapes of a field: by document, and in a tree of their boxes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use roaring::RoaringBitmap;
+use rstar::RTree;
+use rstar::primitives::Rectangle;
+
+use super::surface::{Bounds, Point};
+use super::{Relation, Shape};
+use crate::store::{DocSet, Pieces};
+
+/// Boxes that are collected from the tree without a rest. With more, all documents are looked at.
+const COLLECTED_MAX: usize = 20_000;
+
+/// A box takes its place in the tree and in the map, which are partly empty.
+const BOX_BYTES: usize = 200;
+
+/// A `GEOSHAPE` field.
+#[derive(Debug, Default)]
+pub(crate) struct ShapeField {
+    shapes: Pieces<Option<Arc<Shape>>>,
+    /// Each box once: to remove one of many equal ones, the tree would look at all.
+    boxes: RTree<Rectangle<Point>>,
+    by_box: BTreeMap<[[u64; 3]; 2], DocSet>,
+    shape_bytes: usize,
+}
+
+fn bits(bounds: &Bounds) -> [[u64; 3]; 2] {
+    // The tree takes both zeros for the same number.
+    [bounds.lower(), bounds.upper()].map(|corner| corner.map(|one| (one + 0.0).to_bits()))
+}
+
+fn bytes(shape: &Shape) -> usize {
+    size_of::<Shape>() + shape.heap_bytes()
+}
+
+impl ShapeField {
+    /// A document has this shape from now on, or none.
+    pub(crate) fn set(&mut self, doc: u32, shape: Option<&Arc<Shape>>) {
+        if self.get(doc) == shape {
+            return;
+        }
+        if let Some(old) = std::mem::replace(self.shapes.entry(doc, || None), shape.cloned()) {
+            self.shape_bytes -= bytes(&old);
+            let docs = self.by_box.get_mut(&bits(&old.bounds)).expect("each shape has its box");
+            docs.remove(doc);
+            if docs.is_empty() {
+                self.by_box.remove(&bits(&old.bounds));
+                self.boxes.remove(&Rectangle::from_aabb(old.bounds));
+            }
+        }
+        if let Some(new) = shape {
+            self.shape_bytes += bytes(new);
+            let docs = self.by_box.entry(bits(&new.bounds)).or_default();
+            if docs.is_empty() {
+                self.boxes.insert(Rectangle::from_aabb(new.bounds));
+            }
+            docs.insert(doc);
+        }
+    }
+
+    fn get(&self, doc: u32) -> Option<&Arc<Shape>> {
+        self.shapes.get(doc)?.as_ref()
+    }
+
+    /// Documents among which are all that lie so to a shape.
+    fn candidates(&self, relation: Relation, shape: &Shape, budget: &mut u32) -> RoaringBitmap {
+        let mut docs = RoaringBitmap::new();
+        let mut near = self.boxes.locate_in_envelope_intersecting(shape.bounds);
+        if relation != Relation::Disjoint {
+            for found in near.by_ref().take(COLLECTED_MAX) {
+                let bounds = Bounds::from_corners(found.lower(), found.upper());
+                self.by_box.get(&bits(&bounds)).iter().for_each(|own| own.add_to(&mut docs));
+                *budget = budget.saturating_sub(1);
+            }
+        }
+        if relation == Relation::Disjoint || near.next().is_some() {
+            docs.insert_range(..self.shapes.len() as u32);
+        }
+        docs
+    }
+
+    /// Bytes behind it, about.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.shapes.heap_bytes() + self.shape_bytes + self.by_box.len() * BOX_BYTES
+    }
+}
+
+/// Finds the documents whose shapes lie so to one, a stretch at a time.
+#[derive(Debug, Clone)]
+pub(crate) struct ShapeSearch {
+    relation: Relation,
+    shape: Arc<Shape>,
+    candidates: Option<RoaringBitmap>,
+    next: u32,
+    found: RoaringBitmap,
+}
+
+impl ShapeSearch {
+    pub(crate) fn new(relation: Relation, shape: Arc<Shape>) -> ShapeSearch {
+        ShapeSearch { relation, shape, candidates: None, next: 0, found: RoaringBitmap::new() }
+    }
+
+    /// Does some of the work. Gives the documents when all is done.
+    pub(crate) fn run(&mut self, field: &ShapeField, budget: &mut u32) -> Option<RoaringBitmap> {
+        let ShapeSearch { relation, shape, candidates, next, found } = self;
+        let candidates =
+            candidates.get_or_insert_with(|| field.candidates(*relation, shape, budget));
+        let points = shape.points();
+        for doc in candidates.range(*next..) {
+            if *budget == 0 {
+                *next = doc;
+                return None;
+            }
+            let own = field.get(doc);
+            *budget = budget.saturating_sub(own.map_or(1, |own| own.points() + points) as u32);
+            if own.is_some_and(|own| relation.holds(own, shape)) {
+                found.insert(doc);
+            }
+        }
+        Some(std::mem::take(found))
+    }
+}

@@ -1,0 +1,247 @@
+//! `GEOSHAPE`: points and polygons, and how they lie to each other.
+//!
+//! As in the standard of the OGC, a point on the border of a polygon intersects it and is not within it.
+
+mod field;
+mod surface;
+#[cfg(test)]
+mod tests;
+mod wkt;
+
+use rstar::primitives::{GeomWithData, Rectangle};
+use rstar::{Envelope, RTree};
+
+pub(crate) use field::{ShapeField, ShapeSearch};
+pub use surface::Surface;
+use surface::{Bounds, Edge, Point, along, is_same};
+
+/// Edges that are looked through one by one. More get a tree.
+const EDGES_APART_MAX: usize = 32;
+
+/// Pairs of edges whose boxes may overlap in one polygon. Maps have a few for each edge.
+const NEIGHBOURS_MAX: usize = 1_000_000;
+
+/// What a query asks of the shapes of documents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Relation {
+    Contains,
+    Within,
+    Disjoint,
+    Intersects,
+}
+
+impl Relation {
+    pub(crate) fn named(name: &[u8]) -> Option<Relation> {
+        Some(match name.to_ascii_uppercase().as_slice() {
+            b"CONTAINS" => Relation::Contains,
+            b"WITHIN" => Relation::Within,
+            b"DISJOINT" => Relation::Disjoint,
+            b"INTERSECTS" => Relation::Intersects,
+            _ => return None,
+        })
+    }
+
+    /// Whether a document's shape lies so to that of the query.
+    fn holds(self, own: &Shape, asked: &Shape) -> bool {
+        match self {
+            Relation::Contains => asked.is_within(own),
+            Relation::Within => own.is_within(asked),
+            Relation::Disjoint => !own.intersects(asked),
+            Relation::Intersects => own.intersects(asked),
+        }
+    }
+}
+
+/// Where an edge begins: its ring, and its place there.
+type EdgeAt = (usize, usize);
+type EdgeBox = GeomWithData<Rectangle<Point>, EdgeAt>;
+
+/// A point, or a polygon with its holes.
+#[derive(Debug, Clone)]
+pub(crate) struct Shape {
+    surface: Surface,
+    /// As [`wkt::read`] gives them.
+    rings: Vec<Vec<Point>>,
+    bounds: Bounds,
+    has_north_pole: bool,
+    tree: Option<Box<RTree<EdgeBox>>>,
+}
+
+impl PartialEq for Shape {
+    fn eq(&self, other: &Shape) -> bool {
+        (self.surface, &self.rings) == (other.surface, &other.rings)
+    }
+}
+
+/// Where a point is to a shape, or where the parts of a border are.
+#[derive(Debug, Clone, Copy, Default)]
+struct Reach {
+    inside: bool,
+    border: bool,
+    outside: bool,
+}
+
+impl Shape {
+    /// Reads well-known text.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub(crate) fn parse(text: &[u8], surface: Surface) -> Result<Shape, &'static str> {
+        let mut rings = wkt::read(text, surface)?;
+        rings.iter_mut().for_each(Vec::shrink_to_fit);
+        let has_north_pole =
+            rings.iter().filter(|ring| surface.encloses_north(ring)).count() % 2 == 1;
+        let mut bounds = surface.bounds((rings[0][0], rings[0][0]));
+        let mut shape = Shape { surface, rings, bounds, has_north_pole, tree: None };
+        if shape.point().is_some() {
+            return Ok(shape);
+        }
+        let mut boxes = Vec::new();
+        for at in shape.edges() {
+            if !surface.is_edge(shape.edge(at)) {
+                return Err("invalid geometry: An edge joins opposite points of the globe");
+            }
+            let around = surface.bounds(shape.edge(at));
+            bounds.merge(&around);
+            boxes.push(EdgeBox::new(Rectangle::from_aabb(around), at));
+        }
+        shape.tree = (boxes.len() > EDGES_APART_MAX).then(|| Box::new(RTree::bulk_load(boxes)));
+        shape.check()?;
+        // An area of the globe reaches beyond its border where an axis goes through it.
+        for axis in (0..6).filter(|_| surface == Surface::Spherical) {
+            let mut end = [0.0; 3];
+            end[axis / 2] = if axis % 2 == 0 { 1.0 } else { -1.0 };
+            // A pole has no longitude to go north on.
+            end[0] += 1e-15;
+            if !shape.locate(end).outside {
+                bounds.merge(&surface.bounds((end, end)));
+            }
+        }
+        Ok(Shape { bounds, ..shape })
+    }
+
+    /// No edges cross, and a ring does not touch itself.
+    fn check(&self) -> Result<(), &'static str> {
+        let (surface, mut neighbours) = (self.surface, 0);
+        for at in self.edges() {
+            let edge = self.edge(at);
+            for other_at in self.edges_near(edge).into_iter().filter(|other| *other != at) {
+                neighbours += 1;
+                if neighbours > NEIGHBOURS_MAX {
+                    return Err("invalid geometry: Geometry has too many long edges side by side");
+                }
+                let other = self.edge(other_at);
+                let follows = other_at.1 == (at.1 + 1) % (self.rings[at.0].len() - 1);
+                let touches = at.0 == other_at.0 && !follows && surface.is_on(edge, other.0);
+                if touches || surface.cross(edge, other) {
+                    return Err("invalid geometry: Geometry has invalid self-intersections");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The point that it is, if it is one.
+    fn point(&self) -> Option<Point> {
+        if let [point] = self.rings[0][..] { Some(point) } else { None }
+    }
+
+    fn points(&self) -> usize {
+        self.rings.iter().map(Vec::len).sum()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        // Nodes of the tree have room for more than they hold.
+        let in_tree = if self.tree.is_some() { 2 * size_of::<EdgeBox>() } else { 0 };
+        self.rings.capacity() * size_of::<Vec<Point>>()
+            + self.points() * (size_of::<Point>() + in_tree)
+    }
+
+    fn edges(&self) -> impl Iterator<Item = EdgeAt> {
+        let rings = self.rings.iter().enumerate();
+        rings.flat_map(|(ring, points)| (0..points.len() - 1).map(move |place| (ring, place)))
+    }
+
+    fn edge(&self, (ring, place): EdgeAt) -> Edge {
+        (self.rings[ring][place], self.rings[ring][place + 1])
+    }
+
+    /// Its edges that may touch this one.
+    fn edges_near(&self, edge: Edge) -> Vec<EdgeAt> {
+        let Some(tree) = &self.tree else { return self.edges().collect() };
+        let found = tree.locate_in_envelope_intersecting(self.surface.bounds(edge));
+        found.map(|found| found.data).collect()
+    }
+
+    fn locate(&self, point: Point) -> Reach {
+        if let Some(own) = self.point() {
+            let inside = is_same(own, point);
+            return Reach { inside, border: false, outside: !inside };
+        }
+        let near = self.edges_near((point, point));
+        if near.into_iter().any(|at| self.surface.is_on(self.edge(at), point)) {
+            return Reach { border: true, ..Reach::default() };
+        }
+        let north = self.edges().filter(|at| self.surface.is_north_of(self.edge(*at), point));
+        let inside = (north.count() % 2 == 1) != self.has_north_pole;
+        Reach { inside, border: false, outside: !inside }
+    }
+
+    /// Where its border goes, seen from another polygon.
+    fn trace(&self, other: &Shape) -> Reach {
+        let (surface, mut reach) = (self.surface, Reach::default());
+        for at in self.edges() {
+            let edge = self.edge(at);
+            // A ring stays on one side until it touches the other border.
+            let (mut cuts, mut may_change) = (vec![edge.0, edge.1], at.1 == 0);
+            for near in other.edges_near(edge).into_iter().map(|near| other.edge(near)) {
+                if surface.cross(edge, near) {
+                    return Reach { inside: true, border: true, outside: true };
+                }
+                let is_cut = surface.is_on(edge, near.0);
+                cuts.extend(is_cut.then_some(near.0));
+                if is_cut || surface.is_on(near, edge.0) {
+                    (reach.border, may_change) = (true, true);
+                }
+            }
+            if !may_change {
+                continue;
+            }
+            cuts.sort_by(|a, b| along(edge, *a).total_cmp(&along(edge, *b)));
+            for piece in cuts.windows(2).filter(|piece| !is_same(piece[0], piece[1])) {
+                let there = other.locate(surface.middle((piece[0], piece[1])));
+                reach.inside |= there.inside;
+                reach.outside |= there.outside;
+            }
+        }
+        reach
+    }
+
+    fn is_within(&self, other: &Shape) -> bool {
+        if let Some(point) = self.point() {
+            return other.locate(point).inside;
+        }
+        if other.point().is_some() {
+            return false;
+        }
+        let own = self.trace(other);
+        if own.outside {
+            return false;
+        }
+        // It may cover a hole of the other one, or fill one exactly.
+        let others = other.trace(self);
+        !others.inside && (own.inside || !others.outside)
+    }
+
+    fn intersects(&self, other: &Shape) -> bool {
+        match (self.point(), other.point()) {
+            _ if !self.bounds.intersects(&other.bounds) => false,
+            (Some(point), _) => !other.locate(point).outside,
+            (_, Some(point)) => !self.locate(point).outside,
+            (None, None) => {
+                let own = self.trace(other);
+                own.inside || own.border || other.trace(self).inside
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads points and polygons as well-known text: `POINT(1 2)`, `POLYGON((0 0, 0 1, 1 1, 0 0), …)`.
+
+use super::surface::{Point, Surface, is_same};
+use crate::arguments::parse;
+
+/// The most points of a shape. Two shapes are compared without a rest.
+const POINTS_MAX: usize = 20_000;
+
+/// The rings of a polygon, each with its first point once more at the end. A point is one ring of one point.
+///
+/// # Errors
+/// What is wrong with the text.
+pub(super) fn read(text: &[u8], surface: Surface) -> Result<Vec<Vec<Point>>, &'static str> {
+    let mut reader = Reader { rest: text, surface, points: 0 };
+    let kind = reader.word();
+    let rings = if kind.eq_ignore_ascii_case(b"POINT") {
+        reader.expect(b'(')?;
+        let point = reader.point()?;
+        reader.expect(b')')?;
+        vec![vec![point]]
+    } else if kind.eq_ignore_ascii_case(b"POLYGON") {
+        reader.list(Reader::ring)?
+    } else {
+        return Err("unknown geometry type");
+    };
+    if reader.rest.trim_ascii().is_empty() { Ok(rings) } else { Err("Too many tokens") }
+}
+
+struct Reader<'t> {
+    rest: &'t [u8],
+    surface: Surface,
+    points: usize,
+}
+
+impl<'t> Reader<'t> {
+    fn word(&mut self) -> &'t [u8] {
+        let text = self.rest.trim_ascii_start();
+        let is_end = |byte: &u8| byte.is_ascii_whitespace() || b"(),".contains(byte);
+        let (word, rest) = text.split_at(text.iter().position(is_end).unwrap_or(text.len()));
+        self.rest = rest;
+        word
+    }
+
+    /// Whether this sign comes next. If so, it is read.
+    fn has(&mut self, sign: u8) -> bool {
+        let rest = self.rest.trim_ascii_start().strip_prefix(&[sign]);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
+    }
+
+    fn expect(&mut self, bracket: u8) -> Result<(), &'static str> {
+        let missing = if bracket == b'(' { "Expected '('" } else { "Expected ')'" };
+        if self.has(bracket) { Ok(()) } else { Err(missing) }
+    }
+
+    /// Items between brackets.
+    fn list<T>(
+        &mut self,
+        item: fn(&mut Self) -> Result<T, &'static str>,
+    ) -> Result<Vec<T>, &'static str> {
+        self.expect(b'(')?;
+        let mut items = vec![item(self)?];
+        while self.has(b',') {
+            items.push(item(self)?);
+        }
+        self.expect(b')')?;
+        Ok(items)
+    }
+
+    fn point(&mut self) -> Result<Point, &'static str> {
+        self.points += 1;
+        if self.points > POINTS_MAX {
+            return Err("invalid geometry: Geometry has more than 20000 points");
+        }
+        let (Some(x), Some(y)) = (parse(self.word()), parse(self.word())) else {
+            return Err("Expected two numbers");
+        };
+        self.surface.point(x, y).ok_or("invalid geometry: Coordinates are out of range")
+    }
+
+    /// A ring may go either way round, and need not be closed.
+    fn ring(&mut self) -> Result<Vec<Point>, &'static str> {
+        let mut ring = self.list(Reader::point)?;
+        let first = ring[0];
+        ring.dedup_by(|one, before| is_same(*one, *before));
+        while ring.pop_if(|last| is_same(*last, first)).is_some() {}
+        if ring.len() < 3 {
+            return Err("invalid geometry: Geometry has too few points");
+        }
+        ring.push(first);
+        Ok(ring)
+    }
+}
