@@ -22,7 +22,7 @@ def test_redis_cli_talks_to_it(shared_node):
     port = shared_node.port
     assert redis_cli("-p", port, "SET", "greeting", "hello").strip() == "OK"
     assert redis_cli("-p", port, "GET", "greeting").strip() == "hello"
-    assert "redis_version:7.2.4" in redis_cli("-p", port, "INFO", "server")
+    assert "redis_version:8.2.3" in redis_cli("-p", port, "INFO", "server")
     # Interactive use asks for COMMAND DOCS.
     assert "hello" in redis_cli("-p", port, input="GET greeting\n")
     assert "proto" in redis_cli("-p", port, "-3", "HELLO", "3")
@@ -130,7 +130,7 @@ def test_hello_auth_and_protocol_versions(start_node):
     answer = client.call("HELLO", "3", "AUTH", "default", "secret", "SETNAME", "me")
     assert isinstance(answer, Tagged) and answer[0] == "map"
     fields = dict(answer[1])
-    assert fields[b"version"] == b"7.2.4" and fields[b"proto"] == 3
+    assert fields[b"version"] == b"8.2.3" and fields[b"proto"] == 3
     assert fields[b"role"] == b"master" and fields[b"mode"] == b"standalone"
     assert client.call("CLIENT", "GETNAME") == b"me"
     assert client.call("GET", "absent") == Tagged(("null",))

@@ -15,8 +15,8 @@ use crate::text::Sha;
 use crate::{failure, result};
 
 /// The version that scripts are told, as `INFO` says it.
-const VERSION: &CStr = c"7.2.4";
-const VERSION_NUMBER: f64 = 0x0007_0204 as f64;
+const VERSION: &CStr = c"8.2.3";
+const VERSION_NUMBER: f64 = 0x0008_0203 as f64;
 
 const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"setresp", set_resp),

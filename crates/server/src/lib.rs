@@ -22,8 +22,7 @@ pub use cluster::control::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSe
 pub use node::Host;
 pub use platform::allocator::Allocator;
 pub use run::run;
+use slotward_types::REDIS_VERSION;
 
-/// The version of Redis whose behaviour we announce.
-pub(crate) const REDIS_VERSION: &str = "7.2.4";
 /// Our own version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");

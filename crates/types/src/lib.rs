@@ -22,6 +22,9 @@ pub use time::{Millis, UnixMillis};
 #[cfg(target_arch = "x86_64")]
 pub use wide::has_wide_registers;
 
+/// The version of Redis that clients are to take us for. They choose commands and forms of replies by it.
+pub const REDIS_VERSION: &str = "8.2.3";
+
 /// What is added to a sentinel's RESP port to get its gRPC port, unless that is told. From 26379 it
 /// stays below the ports that Linux hands out to outgoing connections (32768 and up): one of those,
 /// even a peer's attempt to reach this very port, could otherwise take it before the sentinel starts.

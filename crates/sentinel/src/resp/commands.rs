@@ -7,7 +7,7 @@ use slotward_commands::{
 };
 use slotward_failover::FailoverRequest;
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_types::{Epoch, UnixMillis, slot_of};
+use slotward_types::{Epoch, REDIS_VERSION, UnixMillis, slot_of};
 
 use super::server::Server;
 use super::session::Session;
@@ -15,8 +15,6 @@ use super::table::{ADMIN, CHANGE, FAST, OPEN, PUBSUB, Row, TABLE};
 use super::{audit, clients, sentinel, users, watched};
 use crate::control::{SentinelView, now};
 
-/// The version of Redis that clients are to take us for.
-const REDIS_VERSION: &str = "7.2.4";
 const SLOTWARD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// One command being executed.

@@ -379,7 +379,7 @@ fn a_password_is_asked_for() {
     }
     assert_eq!(client.session.protocol, Protocol::Resp2, "a refused HELLO changes nothing");
     expect![[r#"
-        %6 server redis version 7.2.4 proto :3 id :1 mode sentinel modules
+        %6 server redis version 8.2.3 proto :3 id :1 mode sentinel modules
         *0
     "#]]
     .assert_eq(&client.fields("HELLO 3 AUTH default secret SETNAME me"));
