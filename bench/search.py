@@ -1,0 +1,242 @@
+"""Search beside Redis Stack: processor time, memory, recall, and what a heavy aggregation does to plain commands.
+
+BINARY names our server, REDIS_STACK a program that takes redis-server's arguments and has the module. Processor time is
+that of all threads until the server is at rest, so indexing in the background counts. A run takes about three minutes.
+
+Options: --documents N, --vectors N, --seconds N.
+"""
+
+import argparse
+import dataclasses
+import itertools
+import os
+import random
+import statistics
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import cpu
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
+import harness
+from resp import Connection, Error, encode
+
+Command = Sequence[str | bytes]
+
+SCHEMA = ["body", "TEXT", "number", "NUMERIC", "tag", "TAG", "place", "GEO", "id", "TAG"]
+GROUPS = ["GROUPBY", "1", "@tag", "REDUCE", "COUNT", "0", "REDUCE", "AVG", "1", "@number", "TIMEOUT", "0"]
+DIMENSIONS = 128
+NEAREST = 10
+# Commands that are sent before their replies are read.
+DEPTH = 100
+
+
+@dataclasses.dataclass
+class Figure:
+    name: str
+    value: float
+    # Ours may be so much of theirs, at most or at least.
+    most: float | None = None
+    least: float | None = None
+    # The bar is for our value itself, which is a ratio already.
+    is_ratio: bool = False
+
+
+class Server:
+    def __init__(self, folder: str, *command: str | Path) -> None:
+        port = harness.free_port()
+        place = Path(folder) / str(port)
+        self.process = harness.Process(
+            [*command, "--port", port, "--bind", harness.HOST, "--dir", place, "--save", ""], port, place).start()
+        self.connection = Connection(port, timeout=600)
+
+    def send(self, commands: Sequence[Command]) -> list[Any]:
+        replies = []
+        for first in range(0, len(commands), DEPTH):
+            some = commands[first:first + DEPTH]
+            self.connection.send(b"".join(map(encode, some)))
+            replies += [self.connection.read() for _ in some]
+        for reply in replies:
+            if isinstance(reply, Error):
+                raise RuntimeError(f"{commands[0][0]}: {reply!r}")
+        return replies
+
+    def call(self, *command: str | bytes) -> Any:
+        return self.send([command])[0]
+
+    def rest(self) -> float:
+        """Waits until it has nothing more to do. Gives its processor time, in microseconds."""
+        before = cpu.cpu_us(self.process.pid)
+        while True:
+            time.sleep(0.2)
+            now = cpu.cpu_us(self.process.pid)
+            if now - before < 10_000:
+                return now
+            before = now
+
+    def cost(self, commands: Sequence[Command]) -> float:
+        """Microseconds of processor time for each."""
+        before = self.rest()
+        self.send(commands)
+        return (self.rest() - before) / len(commands)
+
+    def memory(self) -> int:
+        self.rest()
+        return self.process.info("memory")["used_memory"]
+
+    def index(self, name: str, *schema: str) -> int:
+        """Makes an index over the keys that exist. Gives its bytes."""
+        before = self.memory()
+        self.call("FT.CREATE", name, "SCHEMA", *schema)
+        harness.eventually(lambda: int(self.process.client().ft(name).info()["indexing"]) == 0, "the index", 600)
+        return self.memory() - before
+
+    def waits(self, commands: Sequence[Command], seconds: float) -> list[float]:
+        """Microseconds that a client waits for each reply. The commands are repeated for so long."""
+        waits, end = [], time.perf_counter() + seconds
+        for raw in itertools.cycle([encode(command) for command in commands]):
+            begun = time.perf_counter()
+            if begun > end:
+                break
+            self.connection.send(raw)
+            self.connection.read()
+            waits.append((time.perf_counter() - begun) * 1e6)
+        return waits
+
+
+def documents(count: int, seed: int) -> list[Command]:
+    """Twenty words, of which few are frequent; a number, a tag, a place and an id."""
+    chance = random.Random(seed)
+    words = ["".join(random.Random(rank).choices("abcdefghiklmnoprstu", k=7)) for rank in range(20_000)]
+    weights = list(itertools.accumulate(1 / rank for rank in range(1, len(words) + 1)))
+    return [["HSET", f"doc:{number}", "body", " ".join(chance.choices(words, cum_weights=weights, k=20)),
+             "number", str(chance.randrange(1000)), "tag", f"tag{chance.randrange(20)}",
+             "place", f"{chance.uniform(-170, 170):.5f},{chance.uniform(-80, 80):.5f}",
+             "id", f"{chance.getrandbits(64):016x}"] for number in range(count)]
+
+
+def vectors(count: int) -> list[bytes]:
+    """They lie around a hundred centres."""
+    chance = random.Random(2)
+    centres = [[chance.gauss(0, 1) for _ in range(DIMENSIONS)] for _ in range(100)]
+    return [struct.pack(f"{DIMENSIONS}f", *(chance.gauss(one, 1) for one in chance.choice(centres)))
+            for _ in range(count)]
+
+
+def writes(server: Server, docs: list[Command], seconds: float) -> list[Figure]:
+    """Leaves the documents under the index `all`."""
+    others = documents(len(docs) // 2, seed=3)
+    plain = statistics.median(server.waits(others, seconds / 2))
+    server.call("FLUSHALL")
+    server.index("all", *SCHEMA)
+    indexed = statistics.median(server.waits(others, seconds / 2))
+    server.call("FLUSHALL")
+    server.index("all", *SCHEMA)
+    return [
+        Figure("HSET under an index, µs", server.cost(docs), most=0.5),
+        Figure("its caller waits, times plain", indexed / plain, most=1.1, is_ratio=True),
+        Figure("HSET outside the schema, µs", server.cost([["HSET", doc[1], "other", "1"] for doc in docs]), most=0.15),
+    ]
+
+
+def queries(server: Server, docs: list[Command]) -> list[Figure]:
+    word = statistics.mode(word for doc in docs[:100] for word in str(doc[3]).split())
+    return [Figure(f"{name}, µs", server.cost([command] * times), most=most) for name, command, times, most in [
+        ("frequent word, top 10", ["FT.SEARCH", "all", word, "SCORER", "BM25STD", "TIMEOUT", "0"], 200, 0.2),
+        ("number range of 30 %", ["FT.SEARCH", "all", "@number:[0 299]", "TIMEOUT", "0"], 200, 0.1),
+        ("GROUPBY over all", ["FT.AGGREGATE", "all", "*", *GROUPS], 20, 0.05),
+    ]]
+
+
+def neighbours(server: Server, seconds: float) -> list[Figure]:
+    """What a client notices of another one, which asks for groups without end."""
+    def slow() -> float:
+        return statistics.quantiles(server.waits([["HGET", "doc:1", "tag"]], seconds), n=1000, method="inclusive")[-1]
+
+    alone = slow()
+    heavy = subprocess.Popen(["redis-benchmark", "-p", str(server.process.port), "-c", "1", "-n", "2000000000", "-q",
+                              "FT.AGGREGATE", "all", "*", *GROUPS], stdout=subprocess.DEVNULL)
+    try:
+        time.sleep(0.5)
+        beside = slow()
+        if heavy.poll() is not None:
+            raise RuntimeError("the aggregations have ended")
+    finally:
+        heavy.kill()
+        heavy.wait()
+    return [Figure("HGET alone, p99.9, µs", alone), Figure("beside GROUPBY, p99.9, µs", beside),
+            Figure("beside GROUPBY, times alone", beside / alone, most=2, is_ratio=True)]
+
+
+def sizes(server: Server, count: int) -> list[Figure]:
+    return [Figure(f"{name}, bytes", server.index(name, *schema) / count, most=most) for name, schema, most in [
+        ("TEXT", ["body", "TEXT"], 0.4),
+        ("unique TAG", ["id", "TAG"], 0.5),
+        ("unique TAG with suffixes", ["id", "TAG", "WITHSUFFIXTRIE"], 0.15),
+    ]]
+
+
+def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figure]:
+    def nearest(index: str, *options: str) -> list[Command]:
+        return [["FT.SEARCH", index, f"*=>[KNN {NEAREST} @v $q {' '.join(options)}]", "PARAMS", "2", "q", vector,
+                 "NOCONTENT", "DIALECT", "2", "TIMEOUT", "0"] for vector in asked]
+
+    shape = ["6", "TYPE", "FLOAT32", "DIM", str(DIMENSIONS), "DISTANCE_METRIC", "L2"]
+    server.call("FLUSHALL")
+    server.send([["HSET", f"v:{number}", "v", vector] for number, vector in enumerate(stored)])
+    before = server.rest()
+    size = server.index("graph", "v", "VECTOR", "HNSW", *shape)
+    figures = [Figure("HNSW add, µs", (server.rest() - before) / len(stored), most=0.8),
+               Figure("HNSW, bytes", size / len(stored), most=0.8)]
+    server.index("exact", "v", "VECTOR", "FLAT", *shape)
+    truths = server.send(nearest("exact"))
+    for candidates in ("10", "40"):
+        commands = nearest("graph", "EF_RUNTIME", candidates)
+        hits = sum(len(set(found[1:]) & set(truth[1:])) for found, truth in zip(server.send(commands), truths))
+        figures += [Figure(f"KNN 10 of {candidates}, µs", server.cost(commands * 5), most=0.8),
+                    Figure(f"KNN 10 of {candidates}, recall", hits / NEAREST / len(asked), least=1)]
+    return figures
+
+
+def show(ours: Figure, theirs: Figure) -> None:
+    ratio = ours.value / theirs.value
+    judged = ours.value if ours.is_ratio else ratio
+    verdict = ""
+    if ours.most is not None:
+        verdict = f"≤ {ours.most:<6}{'met' if judged <= ours.most else 'MISSED'}"
+    if ours.least is not None:
+        verdict = f"≥ {ours.least:<6}{'met' if judged >= ours.least else 'MISSED'}"
+    shown = "" if ours.is_ratio else f"{ratio:.3f}"
+    print(f"{ours.name:34}{ours.value:12.3f}{theirs.value:12.3f}{shown:>8}   {verdict}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--documents", type=int, default=100_000)
+    parser.add_argument("--vectors", type=int, default=20_000)
+    parser.add_argument("--seconds", type=float, default=4, help="how long waits are measured")
+    options = parser.parse_args()
+    if "REDIS_STACK" not in os.environ:
+        parser.error("REDIS_STACK has to name a server with the search module")
+    docs, points = documents(options.documents, seed=1), vectors(options.vectors + 400)
+    sides = []
+    with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder:
+        for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
+            server = Server(folder, *command)
+            sides.append([*writes(server, docs, options.seconds), *queries(server, docs),
+                          *neighbours(server, options.seconds), *sizes(server, len(docs)),
+                          *graph(server, points[400:], points[:400])])
+            server.process.kill()
+    print(f"{'':34}{'ours':>12}{'Redis Stack':>12}{'ratio':>8}   bar")
+    for ours, theirs in zip(*sides):
+        show(ours, theirs)
+
+
+if __name__ == "__main__":
+    main()
