@@ -19,6 +19,7 @@ import tempfile
 import time
 
 import diff_json
+import diff_search
 import diff_series
 import diff_sketch
 import harness
@@ -337,7 +338,7 @@ class Pair:
                         return None
         if self.peer not in OF_MODULES:
             return None
-        modules = (diff_sketch, diff_series, diff_json)
+        modules = (diff_sketch, diff_series, diff_json, diff_search)
         found = next(filter(None, (module.exchange(self.connections) for module in modules)), None)
         return found and (len(commands) - 1, *found[1:])
 

@@ -9,6 +9,7 @@ Every document has a number of its own, by which answers are sorted. Left out is
 """
 
 import json
+from typing import Any
 
 from resp import Error, Tagged
 
@@ -30,7 +31,8 @@ def _tags(w):
 def _create(w):
     if w.chance(0.5):
         return ["FT.CREATE", HASHES, "PREFIX", "1", "h:", "SCHEMA", "title", "TEXT", "SORTABLE", "body", "TEXT", "tag",
-                "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO"]
+                "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO",
+                "area", "GEOSHAPE", "FLAT"]
     return ["FT.CREATE", DOCUMENTS, "ON", "JSON", "PREFIX", "1", "j:", "SCHEMA", "$.title", "AS", "title", "TEXT",
             "$.body", "AS", "body", "TEXT", "$.tag[*]", "AS", "tag", "TAG", "$.n", "AS", "n", "NUMERIC", "$.u", "AS",
             "u", "NUMERIC", "SORTABLE", "$.place", "AS", "place", "GEO"]
@@ -38,6 +40,32 @@ def _create(w):
 
 def _place(w):
     return f"{w.random.randint(-20, 20)},{w.random.randint(-20, 20)}"
+
+
+def _polygon(w: Any) -> str:
+    """A box or a triangle, on so few lines that borders often touch."""
+    (left, right), (low, high) = (sorted(w.random.sample(range(7), 2)) for _ in range(2))
+    corners = [f"{left} {low}", f"{left} {high}", f"{right} {high}", f"{right} {low}"]
+    if w.chance(0.5):
+        corners.remove(w.one(corners))
+    return f"POLYGON(({', '.join([*corners, corners[0]])}))"
+
+
+def _shapes(w: Any) -> list[str]:
+    if w.chance(0.5):
+        number = w.random.randrange(NUMBERS)
+        shape = _polygon(w) if w.chance(0.7) else f"POINT({w.random.randrange(7)} {w.random.randrange(7)})"
+        return ["HSET", f"h:{number}", "u", str(number), "area", shape]
+    relation = w.one(["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"])
+    return ["FT.SEARCH", HASHES, f"@area:[{relation} $s]", "PARAMS", "2", "s", _polygon(w), "DIALECT", "2",
+            "NOCONTENT", "LIMIT", "0", "1000"]
+
+
+def _suggestions(w: Any) -> list[str]:
+    word = w.one(WORDS)
+    return w.one([["FT.SUGADD", "typed", word, w.one(["1", "2.5", "x"]), *w.one([[], ["INCR"], ["PAYLOAD", "p"]])],
+                  ["FT.SUGDEL", "typed", word], ["FT.SUGLEN", "typed"],
+                  ["FT.SUGGET", "typed", word[:2], "MAX", "20"]])
 
 
 def _write(w):
@@ -110,6 +138,8 @@ def commands(w):
         lambda: _search(w),
         lambda: _search(w),
         lambda: _aggregate(w),
+        lambda: _shapes(w),
+        lambda: _suggestions(w),
         lambda: ["DEL", w.one(["h:", "j:"]) + str(w.random.randrange(NUMBERS))],
         lambda: ["HDEL", f"h:{w.random.randrange(NUMBERS)}", w.one(FIELDS[:4])],
         lambda: ["FT.EXPLAIN", w.one([HASHES, DOCUMENTS]), _query(w), "DIALECT", "2"],
@@ -135,6 +165,9 @@ def comparable(command, reply):
     if isinstance(reply, Error):
         return "an error"
     name, is_sorted = command[0], "SORTBY" in command
+    if name == "FT.SUGGET":
+        # That server has nil for a key that is not there.
+        return sorted(map(bytes, reply or []))
     if name not in ("FT.SEARCH", "FT.AGGREGATE"):
         return reply
     if isinstance(reply, Tagged):
@@ -144,3 +177,19 @@ def comparable(command, reply):
         total, rows = reply[0], [_row(row) for row in reply[1:]]
     # The first number of an aggregation is no total there.
     return total if name == "FT.SEARCH" else None, rows if is_sorted else sorted(rows, key=repr)
+
+
+def exchange(connections: list[Any]) -> Any:
+    """Carries suggestions over to the other server by DUMP and RESTORE. A difference, or None."""
+    for source, target in [(0, 1), (1, 0)]:
+        if connections[source].call("FT.SUGLEN", "typed") == 0:
+            continue
+        payload = connections[source].call("DUMP", "typed")
+        restored = connections[target].call("RESTORE", "carried", "0", payload, "REPLACE")
+        if isinstance(restored, Error):
+            return ["RESTORE", "typed", payload], source, restored
+        replies = [connections[at].call("FT.SUGGET", key, "", "MAX", "20", "WITHPAYLOADS")
+                   for at, key in ((source, "typed"), (target, "carried"))]
+        if _fields(replies[0]) != _fields(replies[1]):
+            return ["FT.SUGGET", "typed", ""], *replies
+    return None

@@ -1,7 +1,10 @@
 """Search indexes between processes: they follow every way by which keys change, files, and replicas."""
 
 import random
+import struct
 import threading
+from collections.abc import Callable
+from typing import Any
 
 import pytest
 import redis
@@ -9,7 +12,7 @@ from test_reshard import other_master
 from test_slot_moves import has_ended, move
 from test_vector import follow
 
-from harness import eventually
+from harness import Cluster, Process, eventually
 
 SCHEMA = ["SCHEMA", "title", "TEXT", "SORTABLE", "tag", "TAG", "price", "NUMERIC", "SORTABLE"]
 
@@ -228,3 +231,169 @@ def test_every_node_answers_for_the_cluster(cluster):
     target.call("FT.DROPINDEX", "library", "DD")
     eventually(lambda: all(node.call("FT._LIST") == [] for node in cluster.nodes), "the index to go everywhere")
     assert sum(node.call("DBSIZE") for node in cluster.nodes) == 0
+
+
+# --- suggestions
+
+# `Hello` with the score 2.5 and the payload `p`, and `help` with the score 1, as Redis Stack dumps them.
+SUGGESTIONS = bytes.fromhex(
+    "0781b6b89eb72a5ed0010202050648656c6c6f0004000000000000044005027065050568656c7000"
+    "04000000000000f03f050100000c005bc19c033b3f0900")
+
+
+def test_suggestions_are_a_value_like_others(start_node: Callable[..., Process]) -> None:
+    master, replica = (start_node("--enable-debug-command", "yes", "--appendonly", "yes") for _ in range(2))
+    follow(replica, master)
+    master.call("RESTORE", "words", "0", SUGGESTIONS)
+    assert master.call("FT.SUGGET", "words", "he", "WITHSCORES", "WITHPAYLOADS", "MAX", "1") == ["Hello", "1.25", "p"]
+    small = master.call("MEMORY", "USAGE", "words")
+    master.call("COPY", "words", "copy")
+    assert master.call("FT.SUGADD", "words", "helm", "9", "PAYLOAD", "x" * 5000) == 3
+    assert master.call("MEMORY", "USAGE", "words") > small + 5000
+    assert master.call("FT.SUGLEN", "copy") == 2
+    before = master.call("DEBUG", "DIGEST")
+    master.call("FT.SUGADD", "copy", "help", "0.1", "INCR")
+    digest = master.call("DEBUG", "DIGEST")
+    assert digest != before
+    eventually(lambda: replica.call("DEBUG", "DIGEST") == digest, "the replica to have the same")
+    master.call("DEBUG", "RELOAD")
+    assert master.call("DEBUG", "DIGEST") == digest
+    master.call("CONFIG", "SET", "aof-use-rdb-preamble", "no")
+    master.call("BGREWRITEAOF")
+    eventually(lambda: master.info("persistence")["aof_rewrite_in_progress"] == 0, "the log to be rewritten")
+    master.call("DEBUG", "LOADAOF")
+    assert master.call("DEBUG", "DIGEST") == digest
+
+
+# --- shapes
+
+
+def test_shapes_are_found_by_how_they_lie(node: Process) -> None:
+    def lying(field: str, relation: str, shape: str) -> list[str]:
+        return found(node, f"@{field}:[{relation} $s]", "PARAMS", "2", "s", shape, "DIALECT", "2", index="map")
+
+    node.call("FT.CREATE", "map", "SCHEMA", "plan", "GEOSHAPE", "FLAT", "globe", "GEOSHAPE")
+    shapes = {"park": "POLYGON((-175 0, -175 9, -160 9, -160 0, -175 0))", "well": "POINT(-174 2)",
+              "tower": "POINT(0 2)", "blot": "POLYGON((0 0, 1 1))"}
+    for key, shape in shapes.items():
+        node.call("HSET", key, "plan", shape, "globe", shape)
+    band = "POLYGON((170 -5, 170 5, -170 5, -170 -5, 170 -5))"
+    for _ in ("as it was made", "as it was loaded"):
+        assert (lying("plan", "WITHIN", band), lying("globe", "WITHIN", band)) == (["tower"], ["well"])
+        assert lying("globe", "INTERSECTS", band) == ["park", "well"]
+        assert lying("globe", "DISJOINT", band) == ["tower"]
+        assert lying("plan", "CONTAINS", "POINT(-165 3)") == ["park"]
+        assert "too few points" in str(node.call("FT.INFO", "map"))
+        node.call("DEBUG", "RELOAD")
+        eventually(lambda: found(node, "*", index="map") == ["park", "tower", "well"], "the index to be built")
+    node.call("HSET", "tower", "globe", "POINT(180 0)")
+    assert lying("globe", "WITHIN", band) == ["tower", "well"]
+    with pytest.raises(redis.ResponseError, match="Error querying geoshape index"):
+        lying("plan", "WITHIN", "POINT(1")
+
+
+# --- hybrid queries and scores
+
+
+def vector(*numbers: float) -> bytes:
+    return struct.pack(f"{len(numbers)}f", *numbers)
+
+
+def hybrid(process: Process, *words: str) -> list[dict[str, Any]]:
+    reply = process.call("FT.HYBRID", "shop", *words, "PARAMS", "2", "q", vector(0, 0), protocol=3)
+    assert reply["warnings"] == []
+    return reply["results"]
+
+
+def fill_shop(master: Process, client: Any) -> None:
+    """The higher its number, the better an item fits `red`, and the further away its vector is."""
+    master.call("FT.CREATE", "shop", "SCHEMA", "title", "TEXT", "kind", "TAG", "price", "NUMERIC",
+                "v", "VECTOR", "HNSW", "6", "TYPE", "FLOAT32", "DIM", "2", "DISTANCE_METRIC", "L2")
+    for number in range(30):
+        client.hset(f"item:{number}", mapping={"title": "red " * (number + 1), "kind": "ab"[number % 2],
+                                               "price": number, "v": vector(number, 0)})
+
+
+def check_hybrid(process: Process) -> None:
+    # `DISMAX` needs no statistics, so a cluster scores as one node does.
+    both = ["SEARCH", "red @price:[0 3]", "SCORER", "DISMAX", "VSIM", "@v", "$q"]
+    rows = hybrid(process, *both, "KNN", "2", "K", "2")
+    assert [row["__key"] for row in rows] == ["item:0", "item:1", "item:3", "item:2"]
+    assert float(rows[0]["__score"]) == pytest.approx(1 / 64 + 1 / 61)
+    assert hybrid(process, "SEARCH", "red", "SCORER", "DISMAX", "YIELD_SCORE_AS", "words",
+                  "VSIM", "@v", "$q", "RANGE", "2", "RADIUS", "9", "FILTER", "@kind:{b}", "YIELD_SCORE_AS", "near",
+                  "COMBINE", "LINEAR", "8", "ALPHA", "1", "BETA", "100", "WINDOW", "2", "YIELD_SCORE_AS", "all",
+                  "LOAD", "1", "@price") == [
+        {"near": "0.5", "all": "50", "price": "1"}, {"words": "30", "all": "30", "price": "29"},
+        {"words": "29", "all": "29", "price": "28"}, {"near": "0.1", "all": "10", "price": "3"}]
+    assert hybrid(process, *both, "KNN", "2", "K", "12", "GROUPBY", "1", "@kind", "REDUCE", "MAX", "1", "@price",
+                  "AS", "most", "SORTBY", "2", "@most", "DESC") == [{"kind": "b", "most": "11"},
+                                                                    {"kind": "a", "most": "10"}]
+    assert len(hybrid(process, *both, "KNN", "2", "K", "12")) == 10
+
+
+def test_words_and_a_vector_give_one_order(node: Process) -> None:
+    fill_shop(node, node.client())
+    check_hybrid(node)
+    cursors = node.call("FT.HYBRID", "shop", "SEARCH", "red", "VSIM", "@v", vector(0, 0), "WITHCURSOR", "COUNT", "1")
+    assert node.call("FT.CURSOR", "READ", "shop", cursors[3])[0] == [1, ["__key", "item:0", "__score", "1"]]
+
+
+def test_every_node_answers_a_hybrid_query_for_the_cluster(cluster: Cluster) -> None:
+    fill_shop(cluster.master_of("{a}"), cluster.client())
+    for node in cluster.nodes:
+        check_hybrid(node)
+        assert node.call("FT.SEARCH", "shop", "red", "SCORER", "DISMAX", "WITHSCORES", "EXPLAINSCORE", "NOCONTENT",
+                         "VERBATIM", "LIMIT", "0", "1")[2] == ["30", "DISMAX 30.00 = Weight 1.00 * Frequency 30"]
+
+
+def test_a_score_is_explained(node: Process) -> None:
+    node.call("FT.CREATE", "books", *SCHEMA)
+    node.call("HSET", "book:1", "title", "red big sea red")
+    node.call("HSET", "book:2", "title", "other")
+    # As Redis Stack says it.
+    assert node.call("FT.SEARCH", "books", "red sea", "SCORER", "TFIDF", "WITHSCORES", "EXPLAINSCORE", "NOCONTENT") == [
+        1, "book:1", ["3", ["Final TFIDF : words TFIDF 6.00 * document score 1.00 / norm 2 / slop 1", [
+            ["(Weight 1.00 * total children TFIDF 6.00)", ["(TFIDF 4.00 = Weight 1.00 * TF 2 * IDF 2.00)",
+                                                           "(TFIDF 2.00 = Weight 1.00 * TF 1 * IDF 2.00)"]]]]]]
+
+
+# --- what clients expect of Redis 8.2
+
+
+def test_settings_have_two_names(start_node: Callable[..., Process]) -> None:
+    def score(query: str, *options: str) -> float:
+        return float(node.call("FT.SEARCH", "books", query, "WITHSCORES", *options)[2])
+
+    node = start_node("--search-timeout", "9000")
+    assert node.call("FT.CONFIG", "GET", "TIMEOUT") == [["TIMEOUT", "9000"]]
+    node.call("FT.CREATE", "books", *SCHEMA)
+    node.call("HSET", "book:1", "title", "red sea")
+    assert score("red") == score("red", "SCORER", "BM25STD") == score("red=>{$weight: 2}") / 2
+    node.call("FT.CONFIG", "SET", "DEFAULT_SCORER", "TFIDF")
+    assert node.client().config_get("search-default-scorer") == {"search-default-scorer": "TFIDF"}
+    assert score("red") == score("red", "SCORER", "TFIDF") != score("red", "SCORER", "BM25STD")
+    with pytest.raises(redis.ResponseError, match="search-default-dialect"):
+        node.call("FT.CONFIG", "SET", "DEFAULT_DIALECT", "5")
+
+
+def test_clients_find_search_where_they_look(node: Process) -> None:
+    create(node)
+    assert "search" in [module["name"] for module in node.client().module_list()]
+    assert node.info("modules")["search_number_of_indexes"] == node.info("search")["search_number_of_indexes"] == 2
+    assert node.call("FT.ALIASLIST", "books") == ["library"]
+    profile = node.call("FT.PROFILE", "books", "SEARCH", "QUERY", "*", protocol=3)
+    assert profile["Results"]["total_results"] == 0
+    assert profile["Profile"]["Shards"][0]["Iterators profile"]["Type"] == "WILDCARD"
+    told = node.info("server")["redis_version"]
+    number = sum(int(part) << shift for part, shift in zip(told.split("."), (16, 8, 0)))
+    assert node.call("EVAL", "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}", "0") == [told, number]
+
+
+def test_vectors_of_redis_8(node: Process) -> None:
+    node.call("FT.CREATE", "bytes", "SCHEMA", "v", "VECTOR", "SVS-VAMANA", "10", "TYPE", "INT8", "DIM", "2",
+              "DISTANCE_METRIC", "L2", "GRAPH_MAX_DEGREE", "40", "COMPRESSION", "LVQ8")
+    for key, value in [("below", b"\xff\xfe"), ("above", b"\x05\x05")]:
+        node.call("HSET", key, "v", value)
+    assert node.call("FT.SEARCH", "bytes", "*=>[KNN 1 @v $q AS far]", "PARAMS", "2", "q", b"\0\0", "DIALECT", "2",
+                     "RETURN", "1", "far") == [1, "below", ["far", "5"]]

@@ -616,10 +616,9 @@ mod tests {
 
     #[test]
     fn settings_of_modules_are_no_reason_not_to_start() {
-        let lines =
-            "search-timeout 500\nts-compaction-policy max:1m:1d\nts-encoding uncompressed\n";
+        let lines = "search-workers 4\nts-compaction-policy max:1m:1d\nts-encoding uncompressed\n";
         let config = check(&[("a.conf", lines)], &[], &[]).unwrap();
-        assert!(config.warnings()[0].contains("'search-timeout' is for a module"));
+        assert!(config.warnings()[0].contains("'search-workers' is for a module"));
         assert!(config.warnings()[1].contains("'ts-compaction-policy' is for a module"));
         assert_eq!(config.settings().ts_encoding, "uncompressed");
     }

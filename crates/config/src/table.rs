@@ -435,6 +435,21 @@ settings! {
     /// Threads that read many series; here the workers do.
     ts_num_threads: u32 = "ts-num-threads", "3" => row(Int(1, 16)).stored();
 
+    // Search (docs/search.md), where a query does not say it.
+    /// Milliseconds that a query may take; 0 = no limit.
+    search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
+    /// Whether a query that takes longer returns what it has found, or fails.
+    search_on_timeout: &'static str = "search-on-timeout", "return" => row(Choice(&["return", "fail"]));
+    /// The dialect of queries.
+    search_default_dialect: u64 = "search-default-dialect", "1" => row(Int(1, 4));
+    /// How documents are scored. Redis Stack 7.4 has `TFIDF`.
+    search_default_scorer: &'static str = "search-default-scorer", "BM25STD" => row(Choice(&[
+        "BM25STD", "BM25STD.TANH", "BM25STD.NORM", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX",
+        "DOCSCORE", "HAMMING",
+    ]));
+    /// The most documents that `FT.SEARCH` returns or leaves out.
+    search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, INT));
+
     // What is observed.
     /// Microseconds from which a command is slow; below zero nothing is logged.
     slowlog_log_slower_than: i64 = "slowlog-log-slower-than", "10000" =>

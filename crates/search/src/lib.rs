@@ -52,13 +52,13 @@ pub use document::{Content, DocNumber, Document, Item, Locator};
 pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Marker, Summary, Tags};
 pub use fields::GeoUnit;
-pub use fusion::Fusion;
 pub use hits::Hits;
 pub use index::{Failures, Index, Sizes};
 pub use plan::Scorer;
 pub use query::{Dialect, Query, QueryOptions};
 pub use request::{
-    AggregateRequest, CursorOptions, RequestOptions, Returned, SearchRequest, Settings, SortBy,
+    AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions, Returned,
+    SearchRequest, Settings, SortBy,
 };
 pub use run::{Batch, Column, Run};
 pub use shape::Surface;

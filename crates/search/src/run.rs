@@ -29,6 +29,8 @@ pub enum Column {
     Distance(Option<usize>),
     /// The document's score.
     Score,
+    /// How the score comes about, as lines of a text.
+    Explanation,
     /// Something that only the document has. The caller puts it in.
     Load,
 }
@@ -101,6 +103,11 @@ impl Run {
     /// Sets the `PAYLOAD` with which `HAMMING` compares those of documents.
     pub fn set_payload(&mut self, payload: &[u8]) {
         self.payload = (self.scorer == Some(Scorer::Hamming)).then(|| payload.into());
+    }
+
+    /// Has rows end with an [explanation](Column::Explanation). Its parts are indented by a space for each level.
+    pub fn explain_scores(&mut self) {
+        self.columns.push(Column::Explanation);
     }
 
     /// What rows have, in the order of the names.
@@ -276,6 +283,9 @@ impl Read<'_> {
             batch.values.push(match column {
                 Column::Field(field) => self.index.value(*field, doc),
                 Column::Score => Value::Number(score),
+                Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
+                    Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
+                }),
                 Column::Distance(None) => distance(self.nearest, doc),
                 Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
                     Some(Prepared::Near(near)) => distance(Some(near), doc),

@@ -82,20 +82,20 @@ impl Aggregation {
         query: &Query,
         seed: u64,
     ) -> Result<Aggregation, SearchError> {
-        Aggregation::with_scores(false, arguments, definition, query, seed)
+        Aggregation::with_values(&[], arguments, definition, query, seed)
     }
 
-    /// The same. With `ADDSCORES`, rows have the documents' scores.
-    pub(crate) fn with_scores(
-        adds_scores: bool,
+    /// The same, for rows that come with values of these names, such as scores.
+    pub(crate) fn with_values(
+        names: &[&[u8]],
         arguments: &[&[u8]],
         definition: &Definition,
         query: &Query,
         seed: u64,
     ) -> Result<Aggregation, SearchError> {
         let mut steps = Steps::new(definition, query, seed);
-        if adds_scores {
-            steps.add_source(b"__score", b"__score");
+        for name in names {
+            steps.add_source(name, name);
         }
         let mut rest = Arguments::new(arguments);
         while steps.read(&mut rest)? {}

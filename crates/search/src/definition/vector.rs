@@ -12,6 +12,9 @@ const LINKS_MAX: usize = 512;
 /// The most candidates that are looked at when a row is linked or searched for.
 const CANDIDATES_MAX: usize = 4_096;
 
+/// Another graph of Redis 8.2. Ours serves in its place, with as many links and candidates.
+const VAMANA: &str = "SVS-VAMANA";
+
 /// Options of `VECTOR`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VectorOptions {
@@ -64,14 +67,20 @@ pub enum NumberType {
     Float16,
     /// `BFLOAT16`
     BFloat16,
+    /// `INT8`
+    Int8,
+    /// `UINT8`
+    UInt8,
 }
 
 impl NumberType {
-    const ALL: [(&str, NumberType); 4] = [
+    const ALL: [(&str, NumberType); 6] = [
         ("FLOAT32", NumberType::Float32),
         ("FLOAT64", NumberType::Float64),
         ("FLOAT16", NumberType::Float16),
         ("BFLOAT16", NumberType::BFloat16),
+        ("INT8", NumberType::Int8),
+        ("UINT8", NumberType::UInt8),
     ];
 
     /// Bytes of a number.
@@ -80,6 +89,7 @@ impl NumberType {
             NumberType::Float64 => 8,
             NumberType::Float32 => 4,
             NumberType::Float16 | NumberType::BFloat16 => 2,
+            NumberType::Int8 | NumberType::UInt8 => 1,
         }
     }
 
@@ -122,12 +132,10 @@ fn value_of<T: Copy>(names: &[(&str, T)], name: &[u8]) -> Option<T> {
 impl VectorOptions {
     /// Reads what stands behind `VECTOR`: an algorithm, a count, pairs of names and values.
     pub(super) fn parse(arguments: &mut Arguments<'_>) -> Result<VectorOptions, SearchError> {
-        let hnsw = match arguments.value("vector similarity algorithm")? {
-            name if name.eq_ignore_ascii_case(b"FLAT") => false,
-            name if name.eq_ignore_ascii_case(b"HNSW") => true,
-            _ => return Err(unknown("algorithm")),
-        };
-        let algorithm = if hnsw { "HNSW" } else { "FLAT" };
+        let name = arguments.value("vector similarity algorithm")?;
+        let is_it = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+        let algorithm = ["FLAT", "HNSW", VAMANA].into_iter().find(is_it);
+        let algorithm = algorithm.ok_or_else(|| unknown("algorithm"))?;
         let count: usize = arguments.number("vector similarity number of parameters")?;
         if !count.is_multiple_of(2) {
             return Err(SearchError::new(format!(
@@ -141,7 +149,7 @@ impl VectorOptions {
                 let text = format!("Expected {count} parameters but got {}", pair * 2);
                 return Err(SearchError::new(text));
             };
-            read.parameter(name, hnsw, arguments)?;
+            read.parameter(name, arguments)?;
         }
         let missing = |what: &str| {
             SearchError::new(format!(
@@ -150,7 +158,10 @@ impl VectorOptions {
             ))
         };
         Ok(VectorOptions {
-            algorithm: if hnsw { VectorAlgorithm::Hnsw(read.graph) } else { VectorAlgorithm::Flat },
+            algorithm: match algorithm {
+                "FLAT" => VectorAlgorithm::Flat,
+                _ => VectorAlgorithm::Hnsw(read.graph),
+            },
             number: read.number.ok_or_else(|| missing("TYPE"))?,
             dimensions: read.dimensions.ok_or_else(|| missing("DIM"))?,
             metric: read.metric.ok_or_else(|| missing("DISTANCE_METRIC"))?,
@@ -175,13 +186,9 @@ struct Parameters {
 
 impl Parameters {
     /// Reads the value behind a name.
-    fn parameter(
-        &mut self,
-        name: &[u8],
-        hnsw: bool,
-        arguments: &mut Arguments<'_>,
-    ) -> Result<(), SearchError> {
+    fn parameter(&mut self, name: &[u8], arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let algorithm = self.algorithm;
+        let (hnsw, vamana) = (algorithm == "HNSW", algorithm == VAMANA);
         let of = |what: &str| format!("vector similarity {algorithm} index {what}");
         let graph = &mut self.graph;
         match name.to_ascii_uppercase().as_slice() {
@@ -198,7 +205,9 @@ impl Parameters {
             }
             // Both only told Redis how much memory to reserve.
             b"INITIAL_CAP" => drop(arguments.number::<u64>(&of("initial cap"))?),
-            b"BLOCK_SIZE" if !hnsw => drop(arguments.number::<u64>(&of("block size"))?),
+            b"BLOCK_SIZE" if algorithm == "FLAT" => {
+                arguments.number::<u64>(&of("block size"))?;
+            }
             b"M" if hnsw => graph.links = bounded(arguments, &of("m"), LINKS_MAX)?.max(2),
             b"EF_CONSTRUCTION" if hnsw => {
                 graph.build_candidates = bounded(arguments, &of("efConstruction"), CANDIDATES_MAX)?;
@@ -206,7 +215,22 @@ impl Parameters {
             b"EF_RUNTIME" if hnsw => {
                 graph.search_candidates = bounded(arguments, &of("efRuntime"), CANDIDATES_MAX)?;
             }
-            b"EPSILON" if hnsw => {
+            // The lowest layer has twice as many links as the others.
+            b"GRAPH_MAX_DEGREE" if vamana => {
+                graph.links = (bounded(arguments, &of("degree"), 2 * LINKS_MAX)? / 2).max(2);
+            }
+            b"CONSTRUCTION_WINDOW_SIZE" if vamana => {
+                graph.build_candidates = bounded(arguments, &of("window size"), CANDIDATES_MAX)?;
+            }
+            b"SEARCH_WINDOW_SIZE" if vamana => {
+                graph.search_candidates = bounded(arguments, &of("window size"), CANDIDATES_MAX)?;
+            }
+            // Vectors are kept as they come.
+            b"COMPRESSION" if vamana => drop(arguments.value(&of("compression"))?),
+            b"TRAINING_THRESHOLD" | b"REDUCE" if vamana => {
+                arguments.number::<u64>(&of("compression"))?;
+            }
+            b"EPSILON" if hnsw || vamana => {
                 let of = of("epsilon");
                 graph.epsilon = arguments.number(&of)?;
                 if !(graph.epsilon > 0.0 && graph.epsilon.is_finite()) {

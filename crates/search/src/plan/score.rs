@@ -79,6 +79,14 @@ pub(crate) fn rarity(documents: usize, with_term: u64) -> f64 {
     Rarity::new(documents, with_term).steps
 }
 
+/// How far the words of the query stand from each other in a document.
+fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
+    match &cursor.kind {
+        Kind::And(cursors, _) | Kind::Or(cursors, _) => distance(cursors, doc),
+        _ => 1.0,
+    }
+}
+
 /// Computes scores of documents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scoring {
@@ -106,10 +114,7 @@ impl Scoring {
     /// The score of the document at which the cursor stands.
     pub(crate) fn score(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
         let words = || self.words(cursor, doc, weights);
-        let near = || match &cursor.kind {
-            Kind::And(cursors, _) | Kind::Or(cursors, _) => distance(cursors, doc),
-            _ => 1.0,
-        };
+        let near = || slop(cursor, doc);
         let own = f64::from(weights.score);
         match self.scorer {
             Scorer::Tfidf => words() * own / f64::from(weights.frequency_max.max(1)) / near(),
@@ -121,6 +126,97 @@ impl Scoring {
             Scorer::DocScore => own,
             // Payloads are compared elsewhere. A query without one says nothing.
             Scorer::Hamming => 0.0,
+        }
+    }
+
+    /// How that score comes about: a line for each part. Its own parts follow, with one more space in front.
+    pub(crate) fn explain(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> String {
+        let (own, slop) = (weights.score, slop(cursor, doc));
+        let divisors = match self.scorer {
+            Scorer::DocScore => return format!("Document's score is {own:.2}"),
+            Scorer::Hamming => return "1 / (1 + bits in which the payloads differ)".to_owned(),
+            Scorer::DisMax => None,
+            Scorer::Tfidf => {
+                Some(format!(" / norm {} / slop {slop}", weights.frequency_max.max(1)))
+            }
+            Scorer::TfidfDocNorm => {
+                Some(format!(" / norm {} / slop {slop}", weights.length.max(1)))
+            }
+            Scorer::Bm25 => Some(format!(" / slop {slop}")),
+            _ if self.is_bent => Some(format!(" / {BEND}, then tanh")),
+            _ => Some(String::new()),
+        };
+        let (name, words) = (self.family(), self.words(cursor, doc, weights));
+        let mut lines: Vec<String> = Vec::from_iter(divisors.map(|divisors| {
+            format!("Final {name} : words {name} {words:.2} * document score {own:.2}{divisors}")
+        }));
+        self.explain_part(cursor, (doc, weights), lines.len(), &mut lines);
+        lines.join("\n")
+    }
+
+    fn family(&self) -> &'static str {
+        match self.scorer {
+            Scorer::Tfidf | Scorer::TfidfDocNorm => "TFIDF",
+            Scorer::DisMax => "DISMAX",
+            _ => "BM25",
+        }
+    }
+
+    fn explain_part(
+        &self,
+        cursor: &Cursor<'_>,
+        (doc, weights): (u32, &Weights),
+        depth: usize,
+        lines: &mut Vec<String>,
+    ) {
+        let (name, weight, value) =
+            (self.family(), cursor.weight, self.words(cursor, doc, weights));
+        let term = |frequency: u32, rarity: &Rarity| {
+            let (Rarity { steps, smooth }, average) = (rarity, self.length_average);
+            match self.scorer {
+                Scorer::Tfidf | Scorer::TfidfDocNorm => {
+                    format!(
+                        "(TFIDF {value:.2} = Weight {weight:.2} * TF {frequency} * IDF {steps:.2})"
+                    )
+                }
+                Scorer::DisMax => {
+                    format!("DISMAX {value:.2} = Weight {weight:.2} * Frequency {frequency}")
+                }
+                Scorer::Bm25 => format!(
+                    "({value:.2} = IDF {steps:.2} * F {frequency} / (F {frequency} + k1 1.2 * \
+                     (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
+                ),
+                _ => format!(
+                    "({value:.2} = Weight {weight:.2} * IDF {smooth:.2} * (F {frequency} * (k1 1.2 + 1)) / \
+                     (F {frequency} + k1 1.2 * (1 - b 0.75 + b 0.75 * Doc Len {} / Average Doc Len {average:.2})))",
+                    weights.length
+                ),
+            }
+        };
+        let parts: Vec<&Cursor<'_>> = match &cursor.kind {
+            Kind::Optional(part) if part.is_at(doc) => {
+                return self.explain_part(part, (doc, weights), depth, lines);
+            }
+            Kind::And(parts, _) | Kind::Or(parts, _) => {
+                parts.iter().filter(|part| part.is_at(doc)).collect()
+            }
+            Kind::First(parts, places) => Vec::from_iter(first_at(parts, places, doc)),
+            _ => Vec::new(),
+        };
+        let line = match &cursor.kind {
+            Kind::Term(reader, _, rarity) => {
+                term(reader.current().map_or(0, |entry| entry.posting.frequency), rarity)
+            }
+            Kind::Tag(_, rarity) | Kind::OneTag(_, rarity) => term(1, rarity),
+            _ if parts.is_empty() => format!("({name} {value:.2} for a part without words)"),
+            _ => {
+                let together = if weight == 0.0 { 0.0 } else { value / weight };
+                format!("(Weight {weight:.2} * total children {name} {together:.2})")
+            }
+        };
+        lines.push(format!("{:depth$}{line}", ""));
+        for part in parts {
+            self.explain_part(part, (doc, weights), depth + 1, lines);
         }
     }
 
@@ -171,7 +267,7 @@ impl Scoring {
                 rarity.steps * frequency / (frequency + held_back)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                rarity.smooth * self.saturated(frequency, weights)
+                weight * rarity.smooth * self.saturated(frequency, weights)
             }
             Scorer::DisMax => weight * frequency,
             Scorer::DocScore | Scorer::Hamming => 0.0,

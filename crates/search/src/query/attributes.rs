@@ -203,7 +203,7 @@ impl Nearest {
                 self.distance_as = value.into();
                 false
             }
-            b"ef_runtime" => {
+            b"ef_runtime" | b"search_window_size" => {
                 if is_flat(options) {
                     return Err(option_error("Invalid option"));
                 }

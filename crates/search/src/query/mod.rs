@@ -121,6 +121,11 @@ impl Query {
         self.nearest.as_ref().map(|nearest| (&*nearest.distance_as, nearest.count))
     }
 
+    /// Tags choose documents, and add nothing to their scores.
+    pub(crate) fn mute_tags(&mut self) {
+        self.root.iter_mut().for_each(Node::mute_tags);
+    }
+
     /// Documents have to fit this as well. Nothing fits a query of stop words, then as before.
     pub(crate) fn narrow(&mut self, kind: Kind) {
         let filter = Node::new(kind);
@@ -263,6 +268,15 @@ impl Node {
                 nodes.iter().for_each(|node| node.distance_names(names));
             }
             Kind::Not(node) | Kind::Optional(node) => node.distance_names(names),
+            _ => {}
+        }
+    }
+
+    fn mute_tags(&mut self) {
+        match &mut self.kind {
+            Kind::Tag(..) => self.attributes.weight = Some(0.0),
+            Kind::And(nodes) | Kind::Or(nodes) => nodes.iter_mut().for_each(Node::mute_tags),
+            Kind::Optional(node) => node.mute_tags(),
             _ => {}
         }
     }

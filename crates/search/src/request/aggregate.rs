@@ -71,7 +71,8 @@ impl AggregateRequest {
             }
         }
         let (query, options) = reader.finish(written)?;
-        let aggregation = Aggregation::with_scores(adds_scores, &steps, definition, &query, seed)?;
+        let names: &[&[u8]] = if adds_scores { &[b"__score"] } else { &[] };
+        let aggregation = Aggregation::with_values(names, &steps, definition, &query, seed)?;
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }
 
@@ -90,7 +91,7 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 /// `[COUNT rows] [MAXIDLE milliseconds]`
-fn read_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions, SearchError> {
+pub(super) fn read_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions, SearchError> {
     let mut cursor = CursorOptions::default();
     loop {
         if arguments.has("COUNT") {

@@ -1,4 +1,4 @@
-//! From the arguments of `FT.SEARCH` and `FT.AGGREGATE` to rows.
+//! From the arguments of `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID` to rows.
 //!
 //! A caller parses the arguments behind the index's name, the query first:
 //!
@@ -28,11 +28,13 @@
 //! [`Aggregation::finish`]: crate::Aggregation::finish
 
 mod aggregate;
+mod hybrid;
 mod options;
 mod search;
 #[cfg(test)]
 mod tests;
 
 pub use aggregate::{AggregateRequest, CursorOptions};
+pub use hybrid::{Candidate, HybridRequest};
 pub use options::{RequestOptions, Settings};
 pub use search::{Returned, SearchRequest, SortBy};

@@ -208,8 +208,14 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// The value of a parameter.
+    pub(super) fn param(&self, name: &[u8]) -> Option<&'a [u8]> {
+        let found = self.params.iter().flatten().find(|(known, _)| *known == name);
+        found.map(|(_, value)| *value)
+    }
+
     /// Reads the query, now that all options are known.
-    pub(super) fn finish(self, query: &[u8]) -> Result<(Query, RequestOptions), SearchError> {
+    pub(super) fn finish(&self, query: &[u8]) -> Result<(Query, RequestOptions), SearchError> {
         if self.options.explain_scores && !self.options.with_scores {
             return Err(SearchError::new("EXPLAINSCORE must be accompanied with WITHSCORES"));
         }
@@ -223,7 +229,7 @@ impl<'a> Reader<'a> {
             slop: self.slop,
             in_order: self.in_order,
         };
-        Ok((Query::parse(query, self.definition, &options)?, self.options))
+        Ok((Query::parse(query, self.definition, &options)?, self.options.clone()))
     }
 }
 

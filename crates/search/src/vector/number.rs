@@ -188,6 +188,37 @@ macro_rules! short_number {
 short_number!(Half);
 short_number!(Brief);
 
+/// `INT8` and `UINT8`. Sums are exact: 32,768 squares of 255 fit into 31 bits.
+macro_rules! byte_number {
+    ($name:ident) => {
+        impl Number for $name {
+            fn read(bytes: &[u8]) -> Vec<$name> {
+                bytes.iter().map(|byte| $name::from_le_bytes([*byte])).collect()
+            }
+
+            fn write(self, out: &mut Vec<u8>) {
+                out.extend_from_slice(&self.to_le_bytes());
+            }
+
+            fn from_f64(value: f64) -> $name {
+                value as $name
+            }
+
+            fn dot(a: &[$name], b: &[$name]) -> f64 {
+                a.iter().zip(b).map(|(a, b)| i32::from(*a) * i32::from(*b)).sum::<i32>().into()
+            }
+
+            fn square(a: &[$name], b: &[$name]) -> f64 {
+                let square = |(a, b): (&$name, &$name)| (i32::from(*a) - i32::from(*b)).pow(2);
+                a.iter().zip(b).map(square).sum::<i32>().into()
+            }
+        }
+    };
+}
+
+byte_number!(i8);
+byte_number!(u8);
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -204,6 +235,13 @@ mod tests {
         }
         assert_eq!(Half(0x3555).get(), 0.333_251_95);
         assert_eq!((Half::new(1.0 / 3.0).0, Half::new(70_000.0).0), (0x3555, 0x7c00));
+    }
+
+    #[test]
+    fn sums_of_the_longest_vectors_of_bytes_are_exact() {
+        let most = 32_768.0 * 255.0 * 255.0;
+        assert_eq!(u8::dot(&[255; 32_768], &[255; 32_768]), most);
+        assert_eq!(i8::square(&i8::read(&[0x80; 32_768]), &[127; 32_768]), most);
     }
 
     proptest! {

@@ -36,6 +36,8 @@ pub(super) fn vectors(options: &VectorOptions) -> Box<dyn Vectors> {
         NumberType::Float64 => Box::new(Typed::<f64>::new(options)),
         NumberType::Float16 => Box::new(Typed::<Half>::new(options)),
         NumberType::BFloat16 => Box::new(Typed::<Brief>::new(options)),
+        NumberType::Int8 => Box::new(Typed::<i8>::new(options)),
+        NumberType::UInt8 => Box::new(Typed::<u8>::new(options)),
     }
 }
 

@@ -110,6 +110,7 @@ const SECTIONS: &[Section] = &[
     },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Fields(CPU) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
+    Section { name: SEARCH, title: "Search", by_default: false, body: Body::Lines(search) },
     Section {
         name: "commandstats",
         title: "Commandstats",
@@ -139,6 +140,9 @@ const SECTIONS: &[Section] = &[
     },
 ];
 
+/// Shown to those who name the modules, too.
+const SEARCH: &str = "search";
+
 /// Shown only to those who name it, as is the section for metrics.
 const DEBUG: &str = "debug";
 
@@ -163,6 +167,7 @@ pub(crate) fn render(node: &Arc<Node>, asked: &[String]) -> String {
         let is_particular = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
         let wanted = (everything && !is_particular)
             || has(section.name)
+            || (section.name == SEARCH && has("modules"))
             || (by_default && section.by_default);
         if !wanted {
             continue;
@@ -591,6 +596,10 @@ const CLUSTER: &[Field] = &[
         seen.node.open_slots.shown().split_whitespace().count().to_string()
     }),
 ];
+
+fn search(seen: &Seen<'_>, out: &mut String) {
+    let _infallible = write!(out, "search_number_of_indexes:{}\r\n", seen.node.search.all().len());
+}
 
 fn modules(_: &Seen<'_>, out: &mut String) {
     for (name, version) in BUILT_IN {

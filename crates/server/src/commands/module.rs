@@ -66,8 +66,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 /// Families of commands that others ship as modules: name and version. Clients and test suites look here
 /// for what they may use, so a family is listed when it is complete.
-pub(crate) const BUILT_IN: &[(&str, i64)] =
-    &[("vectorset", 1), ("bf", 20_802), ("timeseries", 11_202), ("ReJSON", 20_803)];
+pub(crate) const BUILT_IN: &[(&str, i64)] = &[
+    ("vectorset", 1),
+    ("bf", 20_802),
+    ("timeseries", 11_202),
+    ("ReJSON", 20_803),
+    ("search", 21_005),
+];
 
 fn list(call: &mut NodeCall<'_>) -> CommandResult {
     reply_built_in(call.reply);

@@ -234,6 +234,9 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             kind if kind == search::Aggregate::KIND.as_bytes() => {
                 questions::answer::<search::Aggregate>(call).await
             }
+            kind if kind == search::Hybrid::KIND.as_bytes() => {
+                questions::answer::<search::Hybrid>(call).await
+            }
             kind if kind == search::Tags::KIND.as_bytes() => {
                 questions::answer::<search::Tags>(call).await
             }

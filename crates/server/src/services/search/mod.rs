@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use slotward_keyspace::{DbIndex, DbSet, EncodingLimits, Keyspace, Observer, Upheaval};
-use slotward_search::{Definition, Dictionaries, SearchError, Settings};
+use slotward_search::{Definition, Dictionaries, SearchError};
 use slotward_types::Slot;
 
 use crate::platform::lazy_free::LazyFree;
@@ -37,9 +37,6 @@ use feed::Scan;
 pub(crate) use feed::start;
 use inbox::Inbox;
 pub(crate) use index::SearchIndex;
-
-/// How long a query takes at most, unless it says something else.
-const TIMEOUT_MS: u64 = 500;
 
 /// The indexes of a node.
 pub(crate) struct Search {
@@ -55,9 +52,6 @@ pub(crate) struct Search {
     bell: Bell,
     limits: EncodingLimits,
     seed: u64,
-    /// `FT.CONFIG`
-    pub(crate) settings: RwLock<Settings>,
-    timeout_ms: AtomicU64,
     /// Rows that clients have not read yet.
     pub(crate) cursors: Cursors,
     /// The version of the cluster's definitions that is in force here; 0 if the cluster has never had any.
@@ -122,8 +116,6 @@ impl Search {
             bell: Bell::default(),
             limits: EncodingLimits::default(),
             seed,
-            settings: RwLock::default(),
-            timeout_ms: AtomicU64::new(TIMEOUT_MS),
             cursors: Cursors::default(),
             of_cluster: AtomicU64::new(0),
         })
@@ -142,16 +134,6 @@ impl Search {
     /// The version of the cluster's definitions that is in force here.
     pub(crate) fn cluster_version(&self) -> u64 {
         self.of_cluster.load(Ordering::Acquire)
-    }
-
-    /// How long a query takes at most, if it says nothing else. 0 is no limit.
-    pub(crate) fn timeout_ms(&self) -> u64 {
-        self.timeout_ms.load(Ordering::Relaxed)
-    }
-
-    /// Changes that.
-    pub(crate) fn set_timeout_ms(&self, timeout_ms: u64) {
-        self.timeout_ms.store(timeout_ms, Ordering::Relaxed);
     }
 
     /// Keeps clients from slowing it down with chosen values.
@@ -174,6 +156,13 @@ impl Search {
     /// Whether an index has this name. Aliases do not count.
     pub(crate) fn has(&self, name: &[u8]) -> bool {
         self.catalog.read().indexes.contains_key(name)
+    }
+
+    /// The other names of an index.
+    pub(crate) fn aliases(&self, name: &[u8]) -> Vec<Box<[u8]>> {
+        let catalog = self.catalog.read();
+        let own = catalog.aliases.iter().filter(|(_, index)| ***index == *name);
+        own.map(|(alias, _)| alias.clone()).collect()
     }
 
     /// All indexes, by name.

@@ -436,8 +436,14 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
     Ok(())
 }
 
-const NUMBERS: &[NumberType] =
-    &[NumberType::Float32, NumberType::Float64, NumberType::BFloat16, NumberType::Float16];
+const NUMBERS: &[NumberType] = &[
+    NumberType::Float32,
+    NumberType::Float64,
+    NumberType::BFloat16,
+    NumberType::Float16,
+    NumberType::Int8,
+    NumberType::UInt8,
+];
 const METRICS: &[Metric] = &[Metric::L2, Metric::InnerProduct, Metric::Cosine];
 
 fn read_vector<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(), R::Error> {
@@ -844,6 +850,7 @@ mod tests {
             "ON JSON SCHEMA $.a AS a GEO SORTABLE $.b AS b GEOSHAPE SORTABLE",
             "FILTER @a>1 LANGUAGE_FIELD l PAYLOAD_FIELD p SKIPINITIALSCAN SCHEMA a NUMERIC",
             "SCHEMA v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE",
+            "SCHEMA v VECTOR FLAT 6 TYPE UINT8 DIM 3 DISTANCE_METRIC L2",
             "SCHEMA v VECTOR HNSW 12 TYPE FLOAT64 DIM 3 DISTANCE_METRIC IP M 20 EF_CONSTRUCTION 100 \
              EF_RUNTIME 17",
         ] {

@@ -8,13 +8,14 @@ use parking_lot::Mutex;
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_search::{AggregateRequest, Batch, Dialect, Locator, Row, Value};
+use slotward_search::{AggregateRequest, Batch, CursorOptions, Dialect, Locator, Row, Value};
 
 use super::super::SearchIndex;
 use super::super::execution::{Looking, catch_up, read, refusal};
 use super::super::shown::all_fields;
 use super::profile::Profile;
 use super::search::reply_warnings;
+use super::settings::{check_time, defaults};
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -29,7 +30,7 @@ const IDLE_MAX: Duration = Duration::from_secs(300);
 const CURSORS_MAX: usize = 128;
 
 /// A row of the reply: names and values.
-type Line = Vec<(Arc<[u8]>, Value)>;
+pub(super) type Line = Vec<(Arc<[u8]>, Value)>;
 
 /// Rows that clients have not read yet.
 #[derive(Debug, Default)]
@@ -97,7 +98,7 @@ fn parse(
 ) -> Result<AggregateRequest, CmdError> {
     let words: Vec<&[u8]> = words.iter().collect();
     let (search, definition) = (&call.node.search, index.definition());
-    let settings = *search.settings.read();
+    let settings = defaults(call);
     AggregateRequest::parse(&words, &definition, &settings, search.seed()).map_err(refusal)
 }
 
@@ -117,7 +118,7 @@ async fn begin(
     });
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
-    let timeout = request.options.timeout_ms.unwrap_or(call.node.search.timeout_ms());
+    let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     Looking::new(index.clone(), run, &names, (request.options.dialect, timeout))
 }
 
@@ -163,7 +164,7 @@ pub(super) async fn find_share(
 }
 
 /// `LOAD *`: whether rows of the reply have all fields of their documents.
-fn loads_all(request: &AggregateRequest) -> bool {
+pub(super) fn loads_all(request: &AggregateRequest) -> bool {
     request.aggregation.loads_all() && !request.aggregation.is_grouped()
 }
 
@@ -207,38 +208,43 @@ pub(super) async fn run(
     } else {
         look(call, &mut request, &mut lines).await?
     };
-    let mut rows = Vec::new();
-    while request.aggregation.finish(ROWS_AT_ONCE, &mut rows).map_err(refusal)? {
-        lines.add(call, std::mem::take(&mut rows)).await?;
-        if call.held.is_none() {
-            tokio::task::yield_now().await;
-        }
-    }
-    lines.add(call, rows).await?;
-    let mut lines = lines.lines;
+    check_time(call, flags.0)?;
+    let mut lines = lines.finish(call, &mut request).await?;
     if let Some(profile) = profile {
         profile.begin(call.reply);
-        reply(call.reply, lines.make_contiguous(), flags, Some(&profile));
-        profile.end(call.reply, lines.len() as u64);
+        reply(call.reply, lines.make_contiguous(), flags);
+        profile.end(call.reply, lines.len() as u64, flags.0);
         return Ok(());
     }
     let Some(options) = request.cursor else {
-        reply(call.reply, lines.make_contiguous(), flags, None);
+        reply(call.reply, lines.make_contiguous(), flags);
         return Ok(());
     };
-    let count = options.count.unwrap_or(CURSOR_ROWS);
-    let idle_max = options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX);
-    let rest = lines.split_off(count.min(lines.len()));
-    let mut number = 0;
-    if !rest.is_empty() {
-        let (index, read_at) = (index.name.clone(), Instant::now());
-        let cursor = Cursor { index, lines: rest, count, idle_max, read_at };
-        number = call.node.search.cursors.keep(cursor)?;
-    }
+    let rest = lines.split_off(options.count.unwrap_or(CURSOR_ROWS).min(lines.len()));
+    let number = keep(call, &index, rest, options)?;
     call.reply.array(2);
-    reply(call.reply, lines.make_contiguous(), flags, None);
+    reply(call.reply, lines.make_contiguous(), flags);
     call.reply.unsigned(number);
     Ok(())
+}
+
+/// Keeps rows for `FT.CURSOR`. Gives their number, or 0 if there are none.
+pub(super) fn keep(
+    call: &NodeCall<'_>,
+    index: &SearchIndex,
+    lines: VecDeque<Line>,
+    options: CursorOptions,
+) -> Result<u64, CmdError> {
+    if lines.is_empty() {
+        return Ok(0);
+    }
+    call.node.search.cursors.keep(Cursor {
+        index: index.name.clone(),
+        lines,
+        count: options.count.unwrap_or(CURSOR_ROWS),
+        idle_max: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
+        read_at: Instant::now(),
+    })
 }
 
 /// Takes the documents of this node through the steps. Whether time has run out, and whether the index is not complete.
@@ -304,7 +310,7 @@ fn keep_nearest(request: &AggregateRequest, batch: &mut Batch) {
 }
 
 /// Rows of the reply, as far as they are known.
-struct Lines {
+pub(super) struct Lines {
     names: Vec<Arc<[u8]>>,
     index: Arc<SearchIndex>,
     /// Groups have all their values, also those that are none.
@@ -312,7 +318,7 @@ struct Lines {
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
     /// Fields that other nodes have read already, by the rows' places.
-    found: Vec<Vec<(Vec<u8>, Vec<u8>)>>,
+    pub(super) found: Vec<Vec<(Vec<u8>, Vec<u8>)>>,
     dialect: Dialect,
     lines: VecDeque<Line>,
     bytes: usize,
@@ -320,7 +326,11 @@ struct Lines {
 }
 
 impl Lines {
-    fn new(request: &AggregateRequest, index: &Arc<SearchIndex>, bytes_max: usize) -> Lines {
+    pub(super) fn new(
+        request: &AggregateRequest,
+        index: &Arc<SearchIndex>,
+        bytes_max: usize,
+    ) -> Lines {
         Lines {
             names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
             index: index.clone(),
@@ -332,6 +342,23 @@ impl Lines {
             bytes: 0,
             bytes_max,
         }
+    }
+
+    /// All rows, now that the steps have all documents.
+    pub(super) async fn finish(
+        mut self,
+        call: &mut NodeCall<'_>,
+        request: &mut AggregateRequest,
+    ) -> Result<VecDeque<Line>, CmdError> {
+        let mut rows = Vec::new();
+        while request.aggregation.finish(ROWS_AT_ONCE, &mut rows).map_err(refusal)? {
+            self.add(call, std::mem::take(&mut rows)).await?;
+            if call.held.is_none() {
+                tokio::task::yield_now().await;
+            }
+        }
+        self.add(call, rows).await?;
+        Ok(self.lines)
     }
 
     async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
@@ -370,15 +397,10 @@ impl Lines {
     }
 }
 
-fn reply(
-    reply: &mut Reply,
-    lines: &[Line],
-    (timed_out, is_incomplete): (bool, bool),
-    profile: Option<&Profile>,
-) {
+fn reply(reply: &mut Reply, lines: &[Line], (timed_out, is_incomplete): (bool, bool)) {
     let is_map = reply.protocol() != Protocol::Resp2;
     if is_map {
-        reply.map(5 + usize::from(profile.is_some()));
+        reply.map(5);
         reply.bulk(b"attributes");
         reply.array(0);
         reply.bulk(b"total_results");
@@ -411,7 +433,7 @@ fn reply(
     }
 }
 
-fn reply_value(reply: &mut Reply, value: &Value) {
+pub(super) fn reply_value(reply: &mut Reply, value: &Value) {
     match value {
         Value::List(values) => {
             reply.array(values.len());
@@ -460,7 +482,7 @@ pub(super) fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
     }
     drop(kept);
     call.reply.array(2);
-    reply(call.reply, lines.make_contiguous(), (false, false), None);
+    reply(call.reply, lines.make_contiguous(), (false, false));
     call.reply.unsigned(if is_read { 0 } else { number });
     Ok(())
 }

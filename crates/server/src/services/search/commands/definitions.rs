@@ -254,6 +254,15 @@ pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
+/// `FT.ALIASLIST name`
+pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
+    let index = find(call, call.arg(1))?;
+    let aliases = call.node.search.aliases(&index.name);
+    call.reply.set(aliases.len());
+    aliases.iter().for_each(|alias| call.reply.bulk(alias));
+    Ok(())
+}
+
 /// What becomes of an alias that is there already.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taken {

@@ -7,6 +7,7 @@ use slotward_search::{Dialect, FieldKind, SearchRequest};
 
 use super::super::execution::{catch_up, read, refusal};
 use super::super::shown::all_fields;
+use super::settings::defaults;
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -15,7 +16,7 @@ use crate::execution::call::{CommandResult, NodeCall};
 pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
     let index = find(call, call.arg(1))?;
     let words: Vec<&[u8]> = call.argv.from(2).iter().collect();
-    let (settings, definition) = (*call.node.search.settings.read(), index.definition());
+    let (settings, definition) = (defaults(call), index.definition());
     let request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
     let text = request.query.explain(&definition);
     if by_line {

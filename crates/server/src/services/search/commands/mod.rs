@@ -3,6 +3,7 @@
 mod aggregate;
 mod definitions;
 mod dictionaries;
+mod hybrid;
 mod info;
 mod look;
 mod profile;
@@ -164,6 +165,19 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Exclusive(|call| definitions::remove_alias(call, true)),
     ),
     NodeCommand::new(
+        Command {
+            since: "8.10.0",
+            ..command(
+                "ft.aliaslist",
+                2,
+                Flags::READ,
+                &[INDEX],
+                "Lists the other names of an index.",
+            )
+        },
+        Handler::Immediate(definitions::list_aliases),
+    ),
+    NodeCommand::new(
         command(
             "ft.dictadd",
             -3,
@@ -231,6 +245,25 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "Takes the documents that fit a query through steps, such as groups.",
         ),
         Handler::Async(|call| Box::pin(aggregate::aggregate(call))),
+    ),
+    NodeCommand::new(
+        Command {
+            since: "8.4.0",
+            ..query(
+                "ft.hybrid",
+                -7,
+                &[
+                    INDEX,
+                    Arg::string("query").token("SEARCH"),
+                    Arg::string("search-option").optional().multiple(),
+                    Arg::string("field").token("VSIM"),
+                    Arg::string("vector"),
+                    OPTIONS,
+                ],
+                "Returns the documents that fit words or are near a vector, in one order.",
+            )
+        },
+        Handler::Async(|call| Box::pin(hybrid::hybrid(call))),
     ),
     NodeCommand::new(
         command(

@@ -32,58 +32,54 @@ impl Profile {
     pub(super) fn begin(&self, reply: &mut Reply) {
         if reply.protocol() == Protocol::Resp2 {
             reply.array(2);
+        } else {
+            reply.map(2);
+            reply.bulk(b"Results");
         }
     }
 
-    /// Writes what was measured behind the answer, which has so many documents. In RESP2 each part is an array.
-    pub(super) fn end(&self, reply: &mut Reply, documents: u64) {
-        let is_map = reply.protocol() != Protocol::Resp2;
+    /// Writes what was measured behind the answer, which has so many documents. The form is that of Redis 8, with
+    /// the whole cluster as one shard.
+    pub(super) fn end(&self, reply: &mut Reply, documents: u64, timed_out: bool) {
         let total = self.begun.elapsed();
-        let begin = |reply: &mut Reply, name: &str, more: usize| {
-            if !is_map {
-                reply.array(1 + more);
-            }
-            reply.bulk(name.as_bytes());
-        };
-        if is_map {
-            reply.bulk(b"profile");
-            reply.map(6);
-        } else {
-            reply.array(6);
+        if reply.protocol() != Protocol::Resp2 {
+            reply.bulk(b"Profile");
         }
-        let searching = total - self.parsing;
+        reply.map(2);
+        reply.bulk(b"Shards");
+        reply.array(1);
+        reply.map(6);
         for (name, time) in [
             ("Total profile time", total),
             ("Parsing time", self.parsing),
             // It is made as the query is read.
             ("Pipeline creation time", Duration::ZERO),
         ] {
-            begin(reply, name, 1);
+            reply.bulk(name.as_bytes());
             reply.double(millis(time));
         }
-        begin(reply, "Warning", 0);
-        if is_map {
-            reply.bulk(b"None");
-        }
-        for (name, kind) in
-            [("Iterators profile", self.kind.as_str()), ("Result processors profile", "Index")]
-        {
-            begin(reply, name, 1);
-            if is_map {
-                reply.array(1);
-            }
+        reply.bulk(b"Warning");
+        reply.bulk(if timed_out { search::TIMED_OUT } else { "None" }.as_bytes());
+        let part = |reply: &mut Reply, kind: &str| {
             reply.map(3);
             reply.bulk(b"Type");
             reply.bulk(kind.as_bytes());
             reply.bulk(b"Time");
-            reply.double(millis(searching));
+            reply.double(millis(total - self.parsing));
             reply.bulk(b"Counter");
             reply.unsigned(documents);
-        }
+        };
+        reply.bulk(b"Iterators profile");
+        part(reply, &self.kind);
+        reply.bulk(b"Result processors profile");
+        reply.array(1);
+        part(reply, "Index");
+        reply.bulk(b"Coordinator");
+        reply.map(0);
     }
 }
 
-fn millis(time: Duration) -> f64 {
+pub(super) fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 

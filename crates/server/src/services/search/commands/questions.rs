@@ -1,14 +1,17 @@
 //! Search in a cluster: each master finds its share, and the node that was asked puts the shares together.
 
+use std::sync::Arc;
+
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs};
-use slotward_search::Value;
+use slotward_search::{Candidate, Value};
 
 use super::super::SearchIndex;
 use super::super::execution::catch_up;
 use super::aggregate::{self, Share};
 use super::definitions::delete_documents;
+use super::hybrid::{self, Both};
 use super::search::{self, Found, Hit};
 use crate::cluster::questions::{Answer, Question, served_of};
 use crate::execution::call::NodeCall;
@@ -19,6 +22,9 @@ pub(crate) struct Search(pub(super) OwnedArgs);
 
 /// The same for an `FT.AGGREGATE`.
 pub(crate) struct Aggregate(pub(super) OwnedArgs);
+
+/// The same for an `FT.HYBRID`.
+pub(crate) struct Hybrid(pub(super) OwnedArgs);
 
 /// The same for the tags of a field.
 pub(crate) struct Tags(pub(super) OwnedArgs);
@@ -32,10 +38,14 @@ pub(super) fn words(call: &NodeCall<'_>, index: &SearchIndex, words: Args<'_>) -
     [version.as_bytes(), &index.name].into_iter().chain(words.iter()).collect()
 }
 
-/// Whether the definitions here are as new as those of the node that asks. If not, it asks again.
-fn is_up_to_date(call: &NodeCall<'_>, words: Args<'_>) -> bool {
-    let version = words.get(0).and_then(slotward_commands::parse_integer);
-    version.is_some_and(|version| call.node.search.cluster_version() >= version as u64)
+/// The index that a question is about, if the definitions here are as new as those of the node that asks. If not, it
+/// asks again.
+fn index_of(call: &NodeCall<'_>, words: Args<'_>) -> Option<Arc<SearchIndex>> {
+    let version = slotward_commands::parse_integer(words.get(0)?)?;
+    call.node
+        .search
+        .find(words.get(1)?)
+        .filter(|_| call.node.search.cluster_version() >= version as u64)
 }
 
 /// An answer about all these slots, or about none: documents are counted together, so the slots must have been served
@@ -70,10 +80,7 @@ impl Question for Search {
         slots: &SlotRanges,
     ) -> Result<Answer<Found>, CmdError> {
         let words = self.0.as_args();
-        let index = call.node.search.find(&words[1]);
-        let Some(index) = index.filter(|_| is_up_to_date(call, words)) else {
-            return Ok(nothing());
-        };
+        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
         let node = call.node.clone();
         let served = served_of(&node, slots);
         let only = only(&node, &served);
@@ -85,8 +92,16 @@ impl Question for Search {
         let hit = |hit: &Hit| {
             let fields: Vec<_> = hit.fields.iter().map(|(name, text)| (&**name, text)).collect();
             let sort = hit.sort.as_ref().map(sent);
-            postcard::to_allocvec(&(&*hit.key, hit.score, sort, &hit.payload, hit.distance, fields))
-                .expect("plain data")
+            postcard::to_allocvec(&(
+                &*hit.key,
+                hit.score,
+                sort,
+                &hit.payload,
+                hit.distance,
+                &hit.explanation,
+                fields,
+            ))
+            .expect("plain data")
         };
         let part = |part: &Found| {
             let hits: Vec<Vec<u8>> = part.hits.iter().map(hit).collect();
@@ -98,13 +113,14 @@ impl Question for Search {
 
     fn decode(bytes: &[u8]) -> Option<Vec<Found>> {
         type Fields = Vec<(Vec<u8>, Vec<u8>)>;
-        type SentHit = (Vec<u8>, f64, Option<Sent>, Option<Vec<u8>>, Option<f64>, Fields);
+        type SentHit =
+            (Vec<u8>, f64, Option<Sent>, Option<Vec<u8>>, Option<f64>, Option<Vec<u8>>, Fields);
         let hit = |bytes: Vec<u8>| {
-            let (key, score, sort, payload, distance, fields): SentHit =
+            let (key, score, sort, payload, distance, explanation, fields): SentHit =
                 postcard::from_bytes(&bytes).ok()?;
             let fields = fields.into_iter().map(|(name, text)| (name.into(), text)).collect();
             let sort = sort.map(received);
-            Some(Hit { key: key.into(), score, sort, payload, distance, fields })
+            Some(Hit { key: key.into(), score, sort, payload, distance, explanation, fields })
         };
         let parts: Vec<(u64, bool, bool, Vec<Vec<u8>>)> = postcard::from_bytes(bytes).ok()?;
         let part = |(total, timed_out, is_incomplete, hits): (u64, bool, bool, Vec<Vec<u8>>)| {
@@ -129,10 +145,7 @@ impl Question for Aggregate {
         slots: &SlotRanges,
     ) -> Result<Answer<Share>, CmdError> {
         let words = self.0.as_args();
-        let index = call.node.search.find(&words[1]);
-        let Some(index) = index.filter(|_| is_up_to_date(call, words)) else {
-            return Ok(nothing());
-        };
+        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
         let node = call.node.clone();
         let served = served_of(&node, slots);
         let only = only(&node, &served);
@@ -162,6 +175,54 @@ impl Question for Aggregate {
     }
 }
 
+impl Question for Hybrid {
+    const KIND: &'static str = "hybrid";
+    type Part = Both;
+
+    fn parse(words: Args<'_>) -> Result<Hybrid, CmdError> {
+        Ok(Hybrid(words.into()))
+    }
+
+    async fn look(
+        &self,
+        call: &mut NodeCall<'_>,
+        slots: &SlotRanges,
+    ) -> Result<Answer<Both>, CmdError> {
+        let words = self.0.as_args();
+        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
+        let node = call.node.clone();
+        let served = served_of(&node, slots);
+        let both = hybrid::find_share(call, &index, words.from(2), only(&node, &served)).await?;
+        Ok(settle(&node, served, both))
+    }
+
+    fn encode(parts: &[Both]) -> Vec<u8> {
+        let candidate = |one: &Candidate| -> SentCandidate {
+            (one.key.to_vec(), one.score, one.values.iter().map(sent).collect(), one.fields.clone())
+        };
+        let part = |part: &Both| -> SentBoth {
+            let found = part.found.each_ref().map(|found| found.iter().map(candidate).collect());
+            (found, part.timed_out, part.is_incomplete)
+        };
+        postcard::to_allocvec(&parts.iter().map(part).collect::<Vec<_>>()).expect("plain data")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Vec<Both>> {
+        let candidate = |(key, score, values, fields): SentCandidate| {
+            let values = values.into_iter().map(received).collect();
+            Candidate { key: key.into(), score, values, fields }
+        };
+        let part = |(found, timed_out, is_incomplete): SentBoth| {
+            let found = found.map(|found| found.into_iter().map(candidate).collect());
+            Both { found, timed_out, is_incomplete }
+        };
+        Some(postcard::from_bytes::<Vec<SentBoth>>(bytes).ok()?.into_iter().map(part).collect())
+    }
+}
+
+type SentCandidate = (Vec<u8>, f64, Vec<Sent>, Vec<(Vec<u8>, Vec<u8>)>);
+type SentBoth = ([Vec<SentCandidate>; 2], [bool; 2], bool);
+
 impl Question for Tags {
     const KIND: &'static str = "tags";
     type Part = Vec<u8>;
@@ -179,10 +240,7 @@ impl Question for Tags {
         slots: &SlotRanges,
     ) -> Result<Answer<Vec<u8>>, CmdError> {
         let words = self.0.as_args();
-        let index = call.node.search.find(&words[1]);
-        let Some(index) = index.filter(|_| is_up_to_date(call, words)) else {
-            return Ok(nothing());
-        };
+        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
         let slots = served_of(call.node, slots);
         catch_up(call).await;
         let parts = index.look(|content| {
@@ -261,6 +319,7 @@ mod tests {
             sort: Some(Value::text("s")),
             payload: None,
             distance: Some(0.25),
+            explanation: Some(b"a\n b".to_vec()),
             fields: vec![(b"a"[..].into(), b"b".to_vec())],
         };
         let found = Found { total: 7, hits: vec![hit], timed_out: true, is_incomplete: false };

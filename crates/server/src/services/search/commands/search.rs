@@ -13,6 +13,7 @@ use super::super::SearchIndex;
 use super::super::execution::{Looking, catch_up, read, refusal};
 use super::super::shown::{Shown, all_fields, field_at};
 use super::profile::Profile;
+use super::settings::{check_time, defaults};
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -41,6 +42,8 @@ pub(super) struct Hit {
     pub(super) payload: Option<Vec<u8>>,
     /// How far its vector is from that of a `KNN`.
     pub(super) distance: Option<f64>,
+    /// `EXPLAINSCORE`: a line for each part of the score, with a space in front for each level.
+    pub(super) explanation: Option<Vec<u8>>,
     pub(super) fields: Vec<Shown>,
 }
 
@@ -67,7 +70,7 @@ pub(super) async fn run(
     mut profile: Option<Profile>,
 ) -> CommandResult {
     let arguments: Vec<&[u8]> = words.iter().collect();
-    let settings = *call.node.search.settings.read();
+    let settings = defaults(call);
     let definition = index.definition();
     let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
     if let Some(profile) = &mut profile {
@@ -80,10 +83,10 @@ pub(super) async fn run(
     } else {
         look(call, &index, &definition, &request, None).await?
     };
-    let total = found.total;
+    check_time(call, found.timed_out)?;
     profile.iter().for_each(|profile| profile.begin(call.reply));
-    reply(call.reply, &request, &found, profile.is_some());
-    profile.iter().for_each(|profile| profile.end(call.reply, total));
+    reply(call.reply, &request, &found);
+    profile.iter().for_each(|profile| profile.end(call.reply, found.total, found.timed_out));
     Ok(())
 }
 
@@ -95,7 +98,7 @@ pub(super) async fn find_share(
     slots: Option<&SlotRanges>,
 ) -> Result<Found, CmdError> {
     let words: Vec<&[u8]> = words.iter().collect();
-    let (settings, definition) = (*call.node.search.settings.read(), index.definition());
+    let (settings, definition) = (defaults(call), index.definition());
     let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
     match request.query.nearest_count() {
         _ if request.count == 0 => {}
@@ -137,7 +140,7 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
 }
 
 /// Finds documents on this node.
-async fn look(
+pub(super) async fn look(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     definition: &Definition,
@@ -154,7 +157,7 @@ async fn look(
         run
     });
     let (mut hits, mut batch) = (request.hits(), Batch::default());
-    let timeout = request.options.timeout_ms.unwrap_or(call.node.search.timeout_ms());
+    let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let how = (request.options.dialect, timeout);
     let mut looking = Looking::new(index.clone(), run, &request.columns(), how);
     while looking.step(call, slots, &mut batch).await {
@@ -185,7 +188,42 @@ async fn look(
         }
         found.hits.push(hit);
     }
+    if request.options.explain_scores {
+        explain(call, index, request, &mut found).await?;
+    }
     Ok(found)
+}
+
+/// Looks at the documents of the reply once more, to say how their scores come about.
+async fn explain(
+    call: &mut NodeCall<'_>,
+    index: &Arc<SearchIndex>,
+    request: &SearchRequest,
+    found: &mut Found,
+) -> CommandResult {
+    let run = index.look(|content| {
+        let mut run = request.run(&content.index);
+        run.only(found.hits.iter().filter_map(|hit| content.number(&hit.key)));
+        run.explain_scores();
+        run
+    });
+    let width = run.columns().len();
+    let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
+    let mut looking = Looking::new(index.clone(), run, &[], (request.options.dialect, timeout));
+    let (mut texts, mut bytes_left, mut has_more) =
+        (BTreeMap::new(), call.live.data.string_bytes_max, true);
+    while has_more {
+        let mut batch = Batch::default();
+        has_more = looking.step(call, None, &mut batch).await;
+        for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
+            let text = values[width - 1].bytes().into_owned();
+            bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;
+            texts.extend(index.look(|content| Some((content.key(*locator)?.to_vec(), text))));
+        }
+    }
+    found.timed_out |= looking.timed_out;
+    found.hits.iter_mut().for_each(|hit| hit.explanation = texts.remove(&*hit.key));
+    Ok(())
 }
 
 /// Reads what the reply has of a document. `None` if it is gone.
@@ -211,7 +249,7 @@ async fn describe(
     .await?;
     let is_near = request.query.nearest_count().is_some();
     let distance = row.values.last().filter(|_| is_near).and_then(Value::number);
-    Some(Hit { key, score: row.score, sort, payload, distance, fields })
+    Some(Hit { key, score: row.score, sort, payload, distance, explanation: None, fields })
 }
 
 /// The fields that the reply has of a document.
@@ -252,7 +290,7 @@ fn fields(key: &[u8], document: &ValueRef<'_>, request: &SearchRequest, row: &Ro
     fields
 }
 
-fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found, has_profile: bool) {
+fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
     let options = &request.options;
     if reply.protocol() == Protocol::Resp2 {
         let each = 1
@@ -263,7 +301,7 @@ fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found, has_profile:
         reply.array(1 + found.hits.len() * each);
         reply.unsigned(found.total);
     } else {
-        reply.map(5 + usize::from(has_profile));
+        reply.map(5);
         reply.bulk(b"attributes");
         reply.array(0);
         reply.bulk(b"total_results");
@@ -302,7 +340,15 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit) {
     reply.bulk(&hit.key);
     if options.with_scores {
         name(reply, "score");
+        if options.explain_scores {
+            reply.array(2);
+        }
         reply.double(hit.score);
+        if options.explain_scores {
+            // The document may have changed before it was looked at again.
+            let text = hit.explanation.as_deref().unwrap_or(b"No explanation");
+            reply_explanation(reply, &text.split(|byte| *byte == b'\n').collect::<Vec<_>>());
+        }
     }
     if options.with_payloads {
         name(reply, "payload");
@@ -325,6 +371,20 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit) {
     if is_map {
         reply.array(0);
     }
+}
+
+/// A line, or a line with the list of its parts, which are the other lines.
+fn reply_explanation(reply: &mut Reply, lines: &[&[u8]]) {
+    let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
+    let (first, rest) = lines.split_first().expect("a part has a line");
+    if rest.is_empty() {
+        return reply.bulk(first.trim_ascii_start());
+    }
+    reply.array(2);
+    reply.bulk(first.trim_ascii_start());
+    let parts = rest.chunk_by(|_, next| depth(next) > depth(first) + 1);
+    reply.array(parts.clone().count());
+    parts.for_each(|part| reply_explanation(reply, part));
 }
 
 /// The last part of a reply in RESP3.

@@ -7,6 +7,7 @@ use slotward_search::SpellCheck;
 use super::super::execution::{catch_up, refusal};
 use super::super::stored::Change;
 use super::definitions::change;
+use super::settings::defaults;
 use super::{find, no_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -49,7 +50,7 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     let words: Vec<&[u8]> = argv.iter().collect();
     catch_up(call).await;
     let search = call.node.search.clone();
-    let settings = *search.settings.read();
+    let settings = defaults(call);
     let mut check = search
         .with_dictionaries(|all| SpellCheck::parse(&words, &index.definition(), all, &settings))
         .map_err(refusal)?;

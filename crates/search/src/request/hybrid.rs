@@ -1,0 +1,440 @@
+//! The arguments of `FT.HYBRID`: two searches, how their orders become one, and steps for the rows.
+
+use std::collections::BTreeMap;
+
+use super::aggregate::{AggregateRequest, CursorOptions, read_cursor};
+use super::options::{Reader, RequestOptions, Settings, unknown};
+use super::search::{SearchRequest, SortBy};
+use crate::aggregate::{Aggregation, next_step};
+use crate::arguments::{Arguments, OUTSIDE, parse};
+use crate::definition::{Definition, FieldKind, Metric, VectorOptions};
+use crate::error::{SearchError, text};
+use crate::excerpt::Excerpts;
+use crate::fusion::Fusion;
+use crate::query::{Dialect, Kind, Nearest, Query, Within};
+use crate::value::Value;
+
+/// Nearest vectors that are looked for, and rows of the reply, unless the query says something else.
+const COUNT: usize = 10;
+
+const SCORE: &[u8] = b"__score";
+const DISTANCE: &[u8] = b"__vector_distance";
+
+/// An `FT.HYBRID`.
+#[derive(Debug)]
+pub struct HybridRequest {
+    /// `SEARCH`: documents by their scores.
+    pub text: SearchRequest,
+    /// `VSIM`: documents, sorted by their distances.
+    pub vector: SearchRequest,
+    /// The steps that the documents of both go through, in their one order.
+    pub steps: AggregateRequest,
+    /// The most rows of the reply.
+    pub rows_max: usize,
+    fusion: Fusion,
+    metric: Metric,
+    /// What rows call the scores of the text, of the vector, and of both.
+    score_names: [Option<Box<[u8]>>; 3],
+}
+
+/// A document that one of the searches has found.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Candidate {
+    /// Its key.
+    pub key: Box<[u8]>,
+    /// The higher, the better.
+    pub score: f64,
+    /// What it has for each source of the steps.
+    pub values: Vec<Value>,
+    /// `LOAD *`: all its fields.
+    pub fields: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// What stands behind `VSIM`.
+#[derive(Default)]
+struct Similar<'a> {
+    field: &'a [u8],
+    vector: &'a [u8],
+    count: Option<usize>,
+    candidates: Option<usize>,
+    radius: Option<f64>,
+    epsilon: Option<f64>,
+    filter: Option<&'a [u8]>,
+    score_as: Option<&'a [u8]>,
+}
+
+/// What stands behind both searches.
+#[derive(Default)]
+struct Tail<'a> {
+    fusion: Fusion,
+    score_as: Option<&'a [u8]>,
+    steps: Vec<&'a [u8]>,
+    has_load: bool,
+    has_limit: bool,
+    cursor: Option<CursorOptions>,
+}
+
+impl HybridRequest {
+    /// Reads what stands behind the index's name. The seed is that of [`AggregateRequest::parse`].
+    ///
+    /// # Errors
+    /// When an argument is unknown, missing or unfit, or a query is not written well.
+    pub fn parse(
+        arguments: &[&[u8]],
+        definition: &Definition,
+        settings: &Settings,
+        seed: u64,
+    ) -> Result<HybridRequest, SearchError> {
+        let mut rest = Arguments::new(arguments);
+        // The first dialect has no parameters.
+        let settings = Settings { dialect: settings.dialect.max(Dialect::Two), ..*settings };
+        let mut reader = Reader::new(definition, &settings);
+        let (written, text_as) = read_search(&mut rest, &mut reader)?;
+        let similar = Similar::read(&mut rest)?;
+        let mut tail = Tail::default();
+        while !rest.is_empty() {
+            if !tail.read(&mut rest)? && !reader.read_anywhere(&mut rest)? {
+                return Err(unknown(arguments, &rest));
+            }
+        }
+        let score_names = [text_as, similar.score_as, tail.score_as];
+        let names = given_names(score_names, tail.has_load, definition)?;
+        let (mut query, options) = plain_query(&reader, written)?;
+        query.mute_tags();
+        let window = tail.fusion.window();
+        let (vector, metric) = similar.request(&reader, definition, window)?;
+        let aggregation = Aggregation::with_values(&names, &tail.steps, definition, &query, seed)?;
+        let rows_max = if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { COUNT };
+        let text = search(query, options.clone(), window);
+        let (query, cursor) = (text.query.clone(), tail.cursor);
+        Ok(HybridRequest {
+            text,
+            vector,
+            steps: AggregateRequest { query, options, cursor, aggregation },
+            rows_max,
+            fusion: tail.fusion,
+            metric,
+            score_names: score_names.map(|name| name.map(Box::from)),
+        })
+    }
+
+    /// The score of a document whose vector is so far away.
+    pub fn nearness(&self, distance: f64) -> f64 {
+        self.metric.nearness(distance)
+    }
+
+    /// Keeps the best of what the text search and the vector search have found, also on several nodes.
+    pub fn keep_best(&self, found: &mut [Vec<Candidate>; 2]) {
+        for (found, request) in found.iter_mut().zip([&self.text, &self.vector]) {
+            found.sort_by(|one, other| other.score.total_cmp(&one.score));
+            found.truncate(request.count);
+        }
+    }
+
+    /// Makes one order of the [best](HybridRequest::keep_best) of both. Values get the scores.
+    pub fn fuse(&self, found: [Vec<Candidate>; 2]) -> Vec<Candidate> {
+        let sources = self.steps.aggregation.sources();
+        let set = |values: &mut [Value], name: Option<&[u8]>, score: Value| {
+            for (source, value) in sources.iter().zip(values) {
+                if Some(&*source.field) == name {
+                    *value = score.clone();
+                }
+            }
+        };
+        let [text_as, vector_as, both_as] = self.score_names.each_ref().map(Option::as_deref);
+        let (mut fused, mut places) = (Vec::<Candidate>::new(), BTreeMap::new());
+        for (order, (is_text, name)) in found.into_iter().zip([(true, text_as), (false, vector_as)])
+        {
+            for (rank, mut candidate) in order.into_iter().enumerate() {
+                let score = std::mem::take(&mut candidate.score);
+                let place = *places.entry(candidate.key.clone()).or_insert(fused.len());
+                if place == fused.len() {
+                    // A hash may have fields of these names.
+                    set(&mut candidate.values, text_as, Value::Null);
+                    set(&mut candidate.values, vector_as, Value::Null);
+                    fused.push(candidate);
+                }
+                fused[place].score += self.fusion.share(is_text, rank, score);
+                set(&mut fused[place].values, name, score.into());
+            }
+        }
+        fused.sort_by(|one, other| other.score.total_cmp(&one.score));
+        for Candidate { values, score, .. } in &mut fused {
+            set(values, Some(SCORE), (*score).into());
+            set(values, both_as, (*score).into());
+        }
+        fused
+    }
+}
+
+/// `SEARCH query [SCORER name] [YIELD_SCORE_AS name]`: the query, and the name of its score.
+fn read_search<'a>(
+    rest: &mut Arguments<'a>,
+    reader: &mut Reader<'a>,
+) -> Result<(&'a [u8], Option<&'a [u8]>), SearchError> {
+    // Redis may be told that there are two searches.
+    rest.has("2");
+    if !rest.has("SEARCH") {
+        return Err(SearchError::new("SEARCH keyword is required"));
+    }
+    let (written, mut score_as) = (rest.value("SEARCH")?, None);
+    while !rest.has("VSIM") {
+        let word = rest.peek().ok_or(SearchError::new("VSIM argument is required"))?;
+        if rest.has("YIELD_SCORE_AS") {
+            score_as = Some(rest.value("YIELD_SCORE_AS")?);
+        } else if !(word.eq_ignore_ascii_case(b"SCORER") && reader.read(rest)?) {
+            return Err(unknown_in(word, "SEARCH"));
+        }
+    }
+    Ok((written, score_as))
+}
+
+/// The values that rows have without being asked. Who loads something names key and score himself.
+fn given_names<'a>(
+    score_names: [Option<&'a [u8]>; 3],
+    has_load: bool,
+    definition: &Definition,
+) -> Result<Vec<&'a [u8]>, SearchError> {
+    let mut names: Vec<&[u8]> = Vec::new();
+    if !has_load {
+        names.push(b"__key");
+        names.extend(score_names[2].is_none().then_some(SCORE));
+    }
+    for name in score_names.into_iter().flatten() {
+        if names.contains(&name) || definition.field(name).is_some() {
+            return Err(SearchError::new(format!("Property `{}` already exists", text(name))));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
+
+/// A query that leaves distances to `VSIM`.
+fn plain_query(
+    reader: &Reader<'_>,
+    written: &[u8],
+) -> Result<(Query, RequestOptions), SearchError> {
+    let (query, options) = reader.finish(written)?;
+    if !query.distance_names().is_empty() {
+        return Err(SearchError::new("Vector expressions are not allowed in FT.HYBRID queries"));
+    }
+    Ok((query, options))
+}
+
+/// A search for so many keys.
+fn search(query: Query, options: RequestOptions, count: usize) -> SearchRequest {
+    SearchRequest {
+        query: query.into(),
+        options: RequestOptions { no_content: true, ..options },
+        returned: None,
+        sort_by: None,
+        offset: 0,
+        count,
+        excerpts: Excerpts::default(),
+    }
+}
+
+fn unknown_in(word: &[u8], part: &str) -> SearchError {
+    SearchError::new(format!("Unknown argument `{}` in {part}", text(word)))
+}
+
+impl<'a> Similar<'a> {
+    /// `@field $vector [KNN count … | RANGE count …] [FILTER query] [YIELD_SCORE_AS name]`
+    fn read(rest: &mut Arguments<'a>) -> Result<Similar<'a>, SearchError> {
+        let [field, vector] = rest.take("VSIM")?;
+        let field = field.strip_prefix(b"@");
+        let field = field.ok_or(SearchError::new("Missing @ prefix for vector field name"))?;
+        let mut similar = Similar { field, vector, ..Similar::default() };
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|method| rest.has(method)) {
+            similar.read_method(method, &mut Arguments::new(rest.list(method)?))?;
+        }
+        loop {
+            // Another `FILTER` is a step.
+            if similar.filter.is_none() && rest.has("FILTER") {
+                similar.filter = Some(read_filter(rest)?);
+            } else if rest.has("YIELD_SCORE_AS") {
+                similar.score_as = Some(rest.value("YIELD_SCORE_AS")?);
+            } else {
+                return Ok(similar);
+            }
+        }
+    }
+
+    fn read_method(&mut self, method: &str, list: &mut Arguments<'a>) -> Result<(), SearchError> {
+        while let Some(word) = list.next() {
+            match (method, word.to_ascii_uppercase().as_slice()) {
+                ("KNN", b"K") => self.count = Some(list.positive("K")?),
+                ("KNN", b"EF_RUNTIME") => self.candidates = Some(list.positive("EF_RUNTIME")?),
+                // Each master gives as many as are wanted of all.
+                ("KNN", b"SHARD_K_RATIO") => drop(list.positive::<f64>("SHARD_K_RATIO")?),
+                ("RANGE", b"RADIUS") => self.radius = Some(list.number("RADIUS")?),
+                ("RANGE", b"EPSILON") => self.epsilon = Some(list.positive("EPSILON")?),
+                (_, b"YIELD_SCORE_AS") => self.score_as = Some(list.value("YIELD_SCORE_AS")?),
+                _ => return Err(unknown_in(word, method)),
+            }
+        }
+        match (method, self.count, self.radius) {
+            ("KNN", None, _) => Err(SearchError::new("Missing required argument K")),
+            ("RANGE", _, None) => Err(SearchError::new("Missing required argument RADIUS")),
+            (_, _, Some(radius)) if radius.is_nan() || radius < 0.0 => {
+                Err(SearchError::arguments("RADIUS", OUTSIDE))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The search for at most so many documents, and how their distances are measured.
+    fn request(
+        &self,
+        reader: &Reader<'a>,
+        definition: &Definition,
+        window: usize,
+    ) -> Result<(SearchRequest, Metric), SearchError> {
+        let kind = definition.field(self.field).map(|field| &definition.fields[field].kind);
+        let Some(FieldKind::Vector(field)) = kind else {
+            return Err(SearchError::new(format!(
+                "Expected a VECTOR field `{}`",
+                text(self.field)
+            )));
+        };
+        let (vector, metric) = (self.vector(reader, field)?.into(), field.metric);
+        let (mut query, options) = plain_query(reader, self.filter.unwrap_or(b"*"))?;
+        let (field, param, distance_as) = (self.field.into(), Box::default(), DISTANCE.into());
+        let mut count = window;
+        if let Some(radius) = self.radius {
+            let (epsilon, distance_as) = (self.epsilon, Some(distance_as));
+            query.narrow(Kind::Within(Within {
+                field,
+                radius,
+                vector,
+                param,
+                epsilon,
+                distance_as,
+            }));
+        } else {
+            count = count.min(self.count.unwrap_or(COUNT));
+            let candidates = self.candidates;
+            query.nearest = Some(Nearest { field, count, vector, param, candidates, distance_as });
+        }
+        let sort_by = Some(SortBy { name: DISTANCE.into(), highest_first: false });
+        Ok((SearchRequest { sort_by, ..search(query, options, count) }, metric))
+    }
+
+    /// The vector: in a parameter, or as it stands there.
+    fn vector(&self, reader: &Reader<'a>, field: &VectorOptions) -> Result<&'a [u8], SearchError> {
+        let name = self.vector.strip_prefix(b"$");
+        let value = name.and_then(|name| reader.param(name));
+        let vector = value.unwrap_or(self.vector);
+        match (name, value) {
+            _ if vector.len() == field.bytes() => Ok(vector),
+            (Some(name), None) => {
+                Err(SearchError::new(format!("No such parameter `{}`", text(name))))
+            }
+            _ => Err(SearchError::new(format!(
+                "query vector blob size ({}) does not match index's expected size ({})",
+                vector.len(),
+                field.bytes()
+            ))),
+        }
+    }
+}
+
+/// `query`, or `count query [POLICY name] [BATCH_SIZE rows]`. How documents are filtered is decided by their numbers.
+fn read_filter<'a>(rest: &mut Arguments<'a>) -> Result<&'a [u8], SearchError> {
+    if rest.peek().and_then(parse::<usize>).is_none() {
+        return rest.value("FILTER");
+    }
+    let mut list = Arguments::new(rest.list("FILTER")?);
+    let query = list.value("FILTER")?;
+    while let Some(word) = list.peek() {
+        if !list.has("POLICY") && !list.has("BATCH_SIZE") {
+            return Err(unknown_in(word, "FILTER"));
+        }
+        list.value("FILTER")?;
+    }
+    Ok(query)
+}
+
+impl<'a> Tail<'a> {
+    /// Reads the next option or step, if it is one of these.
+    fn read(&mut self, rest: &mut Arguments<'a>) -> Result<bool, SearchError> {
+        if let Some(step) = next_step(rest) {
+            let has = |word: &[u8]| step[0].eq_ignore_ascii_case(word);
+            self.has_load |= has(b"LOAD");
+            // A sorted answer has its own limit.
+            self.has_limit |= has(b"LIMIT") || has(b"SORTBY");
+            self.steps.extend_from_slice(step);
+        } else if rest.has("COMBINE") {
+            (self.fusion, self.score_as) = Fusion::parse(rest)?;
+        } else if rest.has("YIELD_SCORE_AS") {
+            self.score_as = Some(rest.value("YIELD_SCORE_AS")?);
+        } else if rest.has("WITHCURSOR") {
+            self.cursor = Some(read_cursor(rest)?);
+        } else {
+            // Any order will do then, so the best may come first.
+            return Ok(rest.has("NOSORT"));
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::words;
+
+    fn parse(arguments: &str) -> Result<HybridRequest, SearchError> {
+        let schema = "SCHEMA t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 3 DISTANCE_METRIC L2";
+        let definition = Definition::parse(&words(schema)).unwrap();
+        HybridRequest::parse(&words(arguments), &definition, &Settings::default(), 5)
+    }
+
+    #[test]
+    fn documents_of_both_orders_come_first() {
+        let candidate = |(key, score): (&str, f64)| Candidate {
+            key: key.as_bytes().into(),
+            score,
+            values: Vec::new(),
+            fields: Vec::new(),
+        };
+        let texts = [("c", 1.0), ("a", 9.0), ("b", 5.0)].map(candidate);
+        let vectors = [("c", 0.9), ("d", 0.8), ("b", 0.1)].map(candidate);
+        for (options, want, best) in [
+            ("", "cbad", 1.0 / 63.0 + 1.0 / 61.0),
+            ("KNN 2 K 1", "cab", 1.0 / 63.0 + 1.0 / 61.0),
+            ("COMBINE LINEAR 4 ALPHA 0.1 BETA 1", "cadb", 1.0),
+            ("COMBINE rrf 4 WINDOW 1 CONSTANT 1", "ac", 0.5),
+        ] {
+            let request = parse(&format!("SEARCH x VSIM @v abc {options}")).unwrap();
+            let mut found = [texts.to_vec(), vectors.to_vec()];
+            request.keep_best(&mut found);
+            let fused = request.fuse(found);
+            let keys: Vec<u8> = fused.iter().map(|one| one.key[0]).collect();
+            assert_eq!((&*keys, fused[0].score), (want.as_bytes(), best), "{options}");
+        }
+    }
+
+    #[test]
+    fn unfit_words_are_named() {
+        for (arguments, want) in [
+            ("x VSIM @v abc", "SEARCH keyword is required"),
+            ("SEARCH x", "VSIM argument is required"),
+            ("SEARCH x SLOP 1 VSIM @v abc", "Unknown argument `SLOP` in SEARCH"),
+            ("SEARCH x VSIM @t abc", "Expected a VECTOR field `t`"),
+            ("SEARCH x VSIM @v $q", "No such parameter `q`"),
+            ("SEARCH x VSIM @v $q PARAMS 2 q ab", "blob size (2) does not match"),
+            ("SEARCH x VSIM @v abc KNN 2 RADIUS 1", "Unknown argument `RADIUS` in KNN"),
+            ("SEARCH x VSIM @v abc KNN 0", "Missing required argument K"),
+            ("SEARCH x VSIM @v abc RANGE 2 RADIUS -1", "Bad arguments for RADIUS"),
+            ("SEARCH x VSIM @v abc YIELD_SCORE_AS t", "Property `t` already exists"),
+            ("SEARCH x VSIM @v abc COMBINE FOO", "Unknown fusion method `FOO`"),
+            ("SEARCH x VSIM @v abc COMBINE RRF 2 ALPHA 1", "Unknown argument `ALPHA` for RRF"),
+            ("SEARCH x VSIM @v abc COMBINE RRF 2 WINDOW 0", "Bad arguments for WINDOW"),
+            ("SEARCH x VSIM @v abc COMBINE LINEAR 2 BETA -1", "Bad arguments for BETA"),
+            ("SEARCH x VSIM @v abc FOO", "Unknown argument `FOO`"),
+        ] {
+            let error = parse(arguments).unwrap_err().to_string();
+            assert!(error.contains(want), "{arguments}: {error}");
+        }
+    }
+}
