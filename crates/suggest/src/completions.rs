@@ -296,7 +296,9 @@ fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
 
 fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     let mut text = parts.string()?;
-    if text.pop() == Some(0) { Ok(text) } else { Err(DAMAGED.into()) }
+    // Behind a payload Redis writes whatever lies there in its memory.
+    text.pop().ok_or(DAMAGED)?;
+    Ok(text)
 }
 
 /// How many letters are wrong in the beginning of a text, if it should be this word. None, if more than one.
