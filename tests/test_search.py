@@ -397,3 +397,43 @@ def test_vectors_of_redis_8(node: Process) -> None:
         node.call("HSET", key, "v", value)
     assert node.call("FT.SEARCH", "bytes", "*=>[KNN 1 @v $q AS far]", "PARAMS", "2", "q", b"\0\0", "DIALECT", "2",
                      "RETURN", "1", "far") == [1, "below", ["far", "5"]]
+
+
+def test_of_vectors_equally_far_the_oldest_are_found(node: Process) -> None:
+    node.call("FT.CREATE", "books", "SCHEMA", "v", "VECTOR", "FLAT", "6", "TYPE", "FLOAT32", "DIM", "1",
+              "DISTANCE_METRIC", "L2")
+    for number in range(9):
+        node.call("HSET", f"book:{number}", "v", vector(number % 2))
+    assert found(node, "*=>[KNN 2 @v $q]", "PARAMS", "2", "q", vector(1), "DIALECT", "2") == ["book:1", "book:3"]
+
+
+def test_a_field_that_is_named_twice_is_returned_once(node: Process) -> None:
+    create(node)
+    node.call("HSET", "book:1", "title", "red", "price", "3")
+    assert node.call("FT.SEARCH", "books", "*", "RETURN", "3", "title", "price", "title")[2] == [
+        "title", "red", "price", "3"]
+
+
+def test_the_empty_text_is_found_where_the_field_keeps_it(node: Process) -> None:
+    node.call("FT.CREATE", "books", "SCHEMA", "title", "TEXT", "note", "TEXT", "INDEXEMPTY", "tag", "TAG", "INDEXEMPTY")
+    node.call("HSET", "book:1", "title", "", "note", "", "tag", "")
+    node.call("HSET", "book:2", "title", "a1", "note", "b1", "tag", "c1")
+    options = ["PARAMS", "2", "none", "", "DIALECT", "2"]
+    for query in ("@note:''", "@note:$none", "@tag:{''}", "@tag:{$none}"):
+        assert found(node, query, *options) == ["book:1"], query
+    with pytest.raises(redis.ResponseError, match="INDEXEMPTY"):
+        found(node, "@title:''", *options)
+
+
+@pytest.mark.parametrize(("query", "dialect"), [("(*)", "1"), ("red $word", "1"), ("@title:(@price:[0 9])", "2")])
+def test_what_belongs_to_another_dialect_is_refused(node: Process, query: str, dialect: str) -> None:
+    create(node)
+    with pytest.raises(redis.ResponseError, match="Syntax error at offset"):
+        found(node, query, "DIALECT", dialect)
+
+
+def test_chinese_words_are_found_within_sentences(node: Process) -> None:
+    node.call("FT.CREATE", "books", "LANGUAGE", "chinese", "SCHEMA", "title", "TEXT")
+    node.call("HSET", "book:1", "title", "我喜欢编程")
+    node.call("HSET", "book:2", "title", "程序和编辑")
+    assert (found(node, "编程"), found(node, "编")) == (["book:1"], ["book:1", "book:2"])

@@ -9,9 +9,9 @@
 //! - A line break ends a word. Letters outside ASCII are compared in lower case, too.
 //! - Patterns (`*ion`, `%word%`) fit words, not stems. A phrase with the same word twice wants it twice.
 //! - Signs in tags need no backslash unless they mean something. `3-2` in an expression is one.
-//! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first and last words of a text.
+//! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first word of a text.
 //! - A point is within itself, and a document with an unfit shape is not indexed.
-//! - The language `chinese` is refused.
+//! - Each Chinese character is a word. A word of a query is the phrase of its characters.
 //!
 //! **Invariants:** a query sees each document that existed when it began, once. Memory for an answer is
 //! limited before it is taken, and so is nesting. A document is indexed as a whole or not at all.

@@ -10,6 +10,7 @@ pub enum Language {
     Armenian,
     Basque,
     Catalan,
+    Chinese,
     Danish,
     Dutch,
     #[default]
@@ -43,6 +44,8 @@ const LANGUAGES: &[(Language, &str, Algorithm)] = &[
     (Language::Armenian, "armenian", Algorithm::Armenian),
     (Language::Basque, "basque", Algorithm::Basque),
     (Language::Catalan, "catalan", Algorithm::Catalan),
+    // Its own words have no endings. Those in Latin letters are taken for English.
+    (Language::Chinese, "chinese", Algorithm::English),
     (Language::Danish, "danish", Algorithm::Danish),
     // The older rules are the ones that Redis has.
     (Language::Dutch, "dutch", Algorithm::DutchPorter),

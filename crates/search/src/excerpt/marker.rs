@@ -134,7 +134,7 @@ impl Marker {
 
     fn marks(&self, text: &str, field: &TextOptions) -> Vec<Mark> {
         let (mut marks, mut position) = (Vec::new(), 0);
-        let mut words = Words::new(text);
+        let mut words = Words::of(text, self.language);
         while let Some(word) = words.next() {
             if self.stop_words.contains(word) {
                 continue;

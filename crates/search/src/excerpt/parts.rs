@@ -123,7 +123,8 @@ fn surroundings(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<usi
     let is_gap = |at: usize| text.get(at).is_none_or(|&byte| is_separator(byte));
     // Whole words only, from their first letters to their last ones.
     let begins = |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1));
-    let ends = |at: &usize| is_gap(*at) && !is_gap(at - 1);
+    // The end of the text ends no word, as in Redis.
+    let ends = |at: &usize| *at < text.len() && is_gap(*at) && !is_gap(at - 1);
     let lowest = (first.start + 1).saturating_sub(bytes).min(first.start);
     let highest = last.end.saturating_add(bytes).min(text.len());
     let start = (lowest..first.start).find(begins).unwrap_or(first.start);

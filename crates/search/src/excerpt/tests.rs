@@ -32,7 +32,7 @@ fn words_of_the_query_are_marked() {
     }
 }
 
-/// The oracle's, but for words at both ends of a text, which it drops.
+/// The oracle's, but for the first word of a text, which it drops.
 #[test]
 fn parts_have_as_many_words_as_are_wanted() {
     let text = format!("{}foo xx bar{}.", "xxx ".repeat(60), " xxx".repeat(60));
@@ -50,7 +50,7 @@ fn parts_have_as_many_words_as_are_wanted() {
         assert_eq!(shown(&text, &format!("foo|bar SUMMARIZE LEN {len}")), want, "{len}");
     }
     let end = "ab, (foo). de";
-    assert_eq!(shown(end, "foo SUMMARIZE SEPARATOR |"), "ab, (foo). de|");
+    assert_eq!(shown(end, "foo SUMMARIZE SEPARATOR |"), "ab, (foo)|");
     assert_eq!(shown(end, "foo SUMMARIZE LEN 1 HIGHLIGHT TAGS < >"), "<foo>)... ");
 }
 

@@ -263,7 +263,8 @@ impl Scoring {
         match self.scorer {
             Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * rarity.steps,
             Scorer::Bm25 => {
-                let held_back = SATURATION * (0.5 + 0.5 * self.length_average);
+                // Redis has fewer digits of it, and clients compare all.
+                let held_back = f64::from(SATURATION as f32) * (0.5 + 0.5 * self.length_average);
                 rarity.steps * frequency / (frequency + held_back)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {

@@ -72,6 +72,13 @@ impl<'q> Lexer<'q> {
                     let name = Text::Param(self.word());
                     self.with_star(name, false)
                 }
+                b'$' if self.peek_byte(0).is_some_and(|next| !is_separator(next)) => {
+                    Token::Sign(byte)
+                }
+                b'\'' if !self.is_first_dialect && self.peek_byte(0) == Some(byte) => {
+                    self.at += 1;
+                    Token::Quoted(b"")
+                }
                 b'*' => match self.text() {
                     Some(text) => self.with_star(text, true),
                     None => Token::Sign(b'*'),

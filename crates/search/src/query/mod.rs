@@ -272,6 +272,14 @@ impl Node {
         }
     }
 
+    fn is_empty_text(&self) -> bool {
+        match &self.kind {
+            Kind::Word(word) => word.is_empty(),
+            Kind::Phrase(nodes) => nodes.iter().all(Node::is_empty_text),
+            _ => false,
+        }
+    }
+
     fn mute_tags(&mut self) {
         match &mut self.kind {
             Kind::Tag(..) => self.attributes.weight = Some(0.0),

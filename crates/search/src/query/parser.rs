@@ -7,7 +7,7 @@
 use super::expansion::Expander;
 use super::lexer::{Lexer, Text, Token};
 use super::{Dialect, Kind, NODES_MAX, Nearest, Node, Query, QueryOptions};
-use crate::definition::{Definition, FieldKind};
+use crate::definition::{Definition, FieldKind, Language};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::text::{Words, normalize};
@@ -27,6 +27,8 @@ pub(super) struct Parser<'q> {
     pub(super) shape_bytes: usize,
     /// Whether the last part ended with attributes.
     has_attributes: bool,
+    /// Whether the words that are read belong to a field. From dialect 2 on no other field may stand there.
+    is_in_field: bool,
 }
 
 impl Query {
@@ -52,6 +54,7 @@ impl Query {
             tags: 0,
             shape_bytes: 0,
             has_attributes: false,
+            is_in_field: false,
         };
         let mut root = parser.whole()?;
         if !options.in_fields.is_empty()
@@ -109,7 +112,7 @@ impl<'q> Parser<'q> {
 
     /// The next token does not belong here.
     pub(super) fn unexpected(&mut self) -> SearchError {
-        if let Token::Sign(b'%' | b'"') = self.take()
+        if let Token::Sign(b'%' | b'"' | b'$') = self.take()
             && self.peek() != Token::End
         {
             // The word behind it says more.
@@ -148,7 +151,8 @@ impl<'q> Parser<'q> {
         if self.depth > super::DEPTH_MAX {
             return Err(SearchError::new("Query is nested too deeply"));
         }
-        let node = if self.peek() == Token::Sign(b'*') {
+        let may_be_all = self.depth == 1 || !self.is_first_dialect();
+        let node = if may_be_all && self.peek() == Token::Sign(b'*') {
             // It stands alone: beside other parts it would say nothing.
             self.take();
             Some(Node::new(Kind::All))
@@ -219,7 +223,7 @@ impl<'q> Parser<'q> {
         self.count()?;
         let mut node = match self.peek() {
             Token::Sign(sign @ (b'-' | b'~')) => return self.modified(sign),
-            Token::Field(_) => self.field()?,
+            Token::Field(_) if !self.is_in_field => self.field()?,
             Token::Sign(b'(') => {
                 self.take();
                 let node = self.expression()?;
@@ -324,13 +328,28 @@ impl<'q> Parser<'q> {
                 let mut node = if self.is_first_dialect() {
                     self.union()?
                 } else {
+                    self.is_in_field = true;
                     self.unit_with_patterns()?
                 };
-                self.depth -= 1;
+                (self.depth, self.is_in_field) = (self.depth - 1, false);
+                if node.as_ref().is_some_and(Node::is_empty_text) {
+                    self.check_empty(&names)?;
+                }
                 node.iter_mut().for_each(|node| node.limit(fields));
                 Ok(node)
             }
         }
+    }
+
+    /// Refuses to look for the empty text where none of these fields keeps it.
+    pub(super) fn check_empty(&self, names: &[&[u8]]) -> Result<(), SearchError> {
+        let mut fields = names.iter().map(|name| self.definition.field(name));
+        if fields.any(|field| field.is_none_or(|at| self.definition.fields[at].index_empty)) {
+            return Ok(());
+        }
+        Err(SearchError::new(
+            "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
+        ))
     }
 
     /// `ismissing(@name)`, or the word itself.
@@ -362,6 +381,9 @@ impl<'q> Parser<'q> {
             self.count()?;
             let value = self.value(word)?;
             let one = match word {
+                _ if self.options.language == Language::Chinese && !value.is_ascii() => {
+                    self.phrase(value)?
+                }
                 Text::Word(_) => self.word(&text(value)),
                 // A parameter is looked for as it is.
                 Text::Param(_) => Some(Node::new(Kind::Word(text(value).to_lowercase().into()))),
@@ -384,7 +406,7 @@ impl<'q> Parser<'q> {
 
     fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
-        let (mut words, mut nodes) = (Words::new(&quoted), Vec::new());
+        let (mut words, mut nodes) = (Words::of(&quoted, self.options.language), Vec::new());
         while let Some(word) = words.next() {
             self.count()?;
             // Stop words have no positions: the words around them stand side by side.

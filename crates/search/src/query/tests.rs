@@ -120,7 +120,8 @@ fn options_of_vector_searches_are_checked() {
 #[test]
 fn no_query_takes_stack_or_memory_without_end() {
     for (part, close) in [("(", ")"), ("-", ""), ("@t:(", ")"), ("~", "")] {
-        for dialect in [1, 2] {
+        // The second dialect has no field within a field.
+        for dialect in 1..=if part.starts_with('@') { 1 } else { 2 } {
             let query = part.repeat(100_000) + "a" + &close.repeat(100_000);
             assert_eq!(explain(dialect, &query), "(error) Query is nested too deeply", "{part}");
         }

@@ -209,8 +209,10 @@ impl<'q> Parser<'q> {
                 return Err(SearchError::new(format!("Query has more than {TAGS_MAX} tags")));
             }
             let tag = self.tag()?;
-            if matches!(tag, TagValue::Pattern(_)) {
-                self.count()?;
+            match &tag {
+                TagValue::Pattern(_) => self.count()?,
+                TagValue::Tag(tag) if tag.is_empty() => self.check_empty(&[name])?,
+                TagValue::Tag(_) => {}
             }
             values.push(tag);
             match self.lexer.peek_byte(0) {
@@ -227,9 +229,9 @@ impl<'q> Parser<'q> {
         self.skip_spaces();
         let start = self.lexer.at;
         let has_params = self.options.dialect != super::Dialect::One;
-        if self.lexer.peek_byte(0) == Some(b'"') {
+        if let [mark @ b'"', ..] | [mark @ b'\'', b'\'', ..] = self.lexer.query[start..] {
             self.lexer.at += 1;
-            let quoted = self.lexer.quoted(b'"').ok_or_else(|| self.error_at(start))?;
+            let quoted = self.lexer.quoted(mark).ok_or_else(|| self.error_at(start))?;
             self.skip_spaces();
             return Ok(TagValue::Tag(unescape(quoted).into()));
         }
@@ -256,7 +258,8 @@ impl<'q> Parser<'q> {
             self.note(start, written);
         }
         self.skip_spaces();
-        if tag.is_empty() {
+        // Only a parameter can be the empty tag without quotation marks.
+        if tag.is_empty() && (!written.starts_with(b"$") || star_behind) {
             return Err(self.error_at(self.lexer.at.min(self.lexer.query.len() - 1)));
         }
         let tag = tag.into();

@@ -1,5 +1,6 @@
 //! The arguments of `FT.SEARCH`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::options::{Reader, RequestOptions, Settings, query, unknown};
@@ -230,7 +231,7 @@ fn returned(
     definition: &Definition,
 ) -> Result<Vec<Returned>, SearchError> {
     let mut fields = Arguments::new(arguments.list("RETURN")?);
-    let mut returned = Vec::new();
+    let (mut returned, mut names) = (Vec::new(), BTreeSet::new());
     while let Some(field) = fields.next() {
         let name = if fields.has("AS") {
             let text = "RETURN path AS name - must be accompanied with NAME";
@@ -238,6 +239,10 @@ fn returned(
         } else {
             field
         };
+        // Clients name a field twice, and expect it once.
+        if !names.insert(name) {
+            continue;
+        }
         let known = definition.field(field).map(|number| &definition.fields[number].source);
         let source = known.map_or_else(|| field.into(), Clone::clone);
         returned.push(Returned { source, name: name.into() });

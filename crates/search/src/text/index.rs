@@ -98,7 +98,7 @@ impl TextIndex {
     ) {
         let weight = |weight: f64| (weight as u32).max(1);
         let frequency = weight(field.weight);
-        let mut words = Words::new(text);
+        let mut words = Words::of(text, language);
         while let Some(word) = words.next() {
             if definition.stop_words.contains(word) {
                 continue;

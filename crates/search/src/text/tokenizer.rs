@@ -1,5 +1,7 @@
 //! Cuts texts into words.
 
+use crate::definition::Language;
+
 /// Bytes of a word that count. What follows is left out, in queries too.
 const WORD_BYTES_MAX: usize = 128;
 
@@ -12,6 +14,16 @@ pub(crate) fn is_separator(byte: u8) -> bool {
         || (byte.is_ascii_punctuation() && byte != b'_' && byte != b'\\')
 }
 
+/// Whether this is a Chinese character.
+fn is_han(letter: char) -> bool {
+    matches!(letter, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}')
+}
+
+/// Whether this is a sign outside ASCII, such as the Chinese comma.
+fn is_wide_sign(letter: char) -> bool {
+    !letter.is_ascii() && !letter.is_alphanumeric()
+}
+
 /// The words of a text, in lower case.
 pub(crate) struct Words<'t> {
     text: &'t str,
@@ -19,11 +31,18 @@ pub(crate) struct Words<'t> {
     word: String,
     /// Bytes of the last word as it was written.
     written: usize,
+    /// Chinese has no spaces. Each character is a word then, so no dictionary is needed.
+    is_chinese: bool,
 }
 
 impl<'t> Words<'t> {
     pub(crate) fn new(text: &'t str) -> Words<'t> {
-        Words { text, rest: text, word: String::new(), written: 0 }
+        Words { text, rest: text, word: String::new(), written: 0, is_chinese: false }
+    }
+
+    /// The words of a text in this language.
+    pub(crate) fn of(text: &'t str, language: Language) -> Words<'t> {
+        Words { is_chinese: language == Language::Chinese, ..Words::new(text) }
     }
 
     /// Where the last word begins and ends in the text.
@@ -37,7 +56,16 @@ impl<'t> Words<'t> {
         loop {
             let start = self.rest.bytes().position(|byte| !is_separator(byte))?;
             self.rest = &self.rest[start..];
-            let end = word_end(self.rest.as_bytes());
+            let first = self.rest.chars().next()?;
+            if self.is_chinese && is_wide_sign(first) {
+                self.rest = &self.rest[first.len_utf8()..];
+                continue;
+            }
+            let end = if self.is_chinese && is_han(first) {
+                first.len_utf8()
+            } else {
+                word_end(self.rest, self.is_chinese)
+            };
             let (word, rest) = self.rest.split_at(end);
             (self.rest, self.written) = (rest, end);
             normalize(word, &mut self.word);
@@ -50,12 +78,16 @@ impl<'t> Words<'t> {
 }
 
 /// Where the word ends with which this text begins.
-fn word_end(text: &[u8]) -> usize {
-    let mut at = 0;
+fn word_end(letters: &str, is_chinese: bool) -> usize {
+    let (text, mut at) = (letters.as_bytes(), 0);
+    let ends = |letter: char| is_han(letter) || is_wide_sign(letter);
     while let Some(&byte) = text.get(at) {
         match byte {
             b'\\' if text.get(at + 1).is_some_and(u8::is_ascii) => at += 2,
             _ if is_separator(byte) => break,
+            _ if is_chinese && letters.get(at..).is_some_and(|rest| rest.starts_with(ends)) => {
+                break;
+            }
             _ => at += 1,
         }
     }
@@ -110,6 +142,13 @@ mod tests {
     #[test]
     fn an_escaped_space_belongs_to_the_word() {
         assert_eq!(words(r"foo\ bar baz"), ["foo bar", "baz"]);
+    }
+
+    #[test]
+    fn each_chinese_character_is_a_word() {
+        let mut words = Words::of("我爱Rust语言，café。", Language::Chinese);
+        let words: Vec<_> = std::iter::from_fn(|| words.next().map(str::to_owned)).collect();
+        assert_eq!(words, ["我", "爱", "rust", "语", "言", "café"]);
     }
 
     #[test]

@@ -45,8 +45,24 @@ pub(crate) struct VectorSearch {
     vector: Box<[u8]>,
     wanted: Wanted,
     accepted: Accepted,
-    found: BinaryHeap<Near>,
+    found: BinaryHeap<Kept>,
     next: Next,
+}
+
+/// A row that was found. Of those equally far the oldest comes first, as in Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Kept(Near);
+
+impl Ord for Kept {
+    fn cmp(&self, Kept(other): &Kept) -> std::cmp::Ordering {
+        self.0.distance.total_cmp(&other.distance).then(self.0.row.cmp(&other.row))
+    }
+}
+
+impl PartialOrd for Kept {
+    fn partial_cmp(&self, other: &Kept) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +87,7 @@ impl VectorSearch {
         if let Next::Begin = self.next {
             self.next = self.first_step(field);
             if let (Next::Begin, Some(found)) = (self.next, self.ask_graph(field, &distance)) {
-                self.found = found.into();
+                self.found = found.into_iter().map(Kept).collect();
                 for &row in &field.unlinked {
                     self.look(field, &distance, row);
                 }
@@ -109,7 +125,7 @@ impl VectorSearch {
     /// What was found, nearest first, with distances. Documents that changed meanwhile may be among it.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |near: Near| (field.docs[near.row as usize], near.distance);
+        let doc = |Kept(near)| (field.docs[near.row as usize], near.distance);
         found.into_iter().map(doc).filter(|(doc, _)| self.accepted.has(*doc)).collect()
     }
 
@@ -162,7 +178,7 @@ impl VectorSearch {
         if !self.accepted.has(field.docs[row as usize]) {
             return;
         }
-        let near = Near { distance: distance(row), row };
+        let near = Kept(Near { distance: distance(row), row });
         match self.wanted {
             Wanted::Nearest { count, .. } => {
                 let is_full = self.found.len() >= count;
@@ -173,7 +189,7 @@ impl VectorSearch {
                     }
                 }
             }
-            Wanted::Within { radius, .. } if near.distance <= radius => self.found.push(near),
+            Wanted::Within { radius, .. } if near.0.distance <= radius => self.found.push(near),
             Wanted::Within { .. } => {}
         }
     }
