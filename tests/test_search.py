@@ -437,3 +437,36 @@ def test_chinese_words_are_found_within_sentences(node: Process) -> None:
     node.call("HSET", "book:1", "title", "我喜欢编程")
     node.call("HSET", "book:2", "title", "程序和编辑")
     assert (found(node, "编程"), found(node, "编")) == (["book:1"], ["book:1", "book:2"])
+
+
+def test_settings_say_how_far_patterns_go(start_node: Callable[..., Process]) -> None:
+    node = start_node("--search-max-prefix-expansions", "2")
+    create(node)
+    for word in ("rea", "reb", "rec"):
+        node.call("HSET", f"book:{word}", "title", word)
+    assert (found(node, "re*"), found(node, "r*")) == (["book:rea", "book:reb"], [])
+    node.call("CONFIG", "SET", "search-max-prefix-expansions", "9", "search-min-prefix", "1")
+    assert len(found(node, "r*")) == 3
+
+
+def test_values_are_loaded_as_they_were_written(node: Process) -> None:
+    create(node)
+    node.call("HSET", "book:1", "title", "Red Sea")
+    node.call("JSON.SET", "item:1", "$", '{"sizes":["S","L"]}')
+    assert node.call("FT.AGGREGATE", "books", "*", "LOAD", "1", "@title") == [1, ["title", "Red Sea"]]
+    assert node.call("FT.AGGREGATE", "stock", "*", "LOAD", "1", "@size", "DIALECT", "3") == [1, ["size", '["S","L"]']]
+
+
+def test_a_payload_is_no_field_of_the_reply(node: Process) -> None:
+    node.call("FT.CREATE", "books", "PAYLOAD_FIELD", "secret", "SCHEMA", "price", "NUMERIC", "SORTABLE", "UNF")
+    node.call("HSET", "book:1", "price", "3", "secret", "x")
+    assert node.call("FT.SEARCH", "books", "*", "WITHPAYLOADS") == [1, "book:1", "x", ["price", "3"]]
+
+
+@pytest.mark.parametrize("query", ["@price:[-$three +$three]", "@title:$escaped", '@tag:{"ab:"*}', '@tag:{*":c"}',
+                                   "(@tag:{ab:c} @price:[-9 0])=>{$inorder: true}"])
+def test_less_common_ways_to_ask(node: Process, query: str) -> None:
+    create(node)
+    node.call("HSET", "book:1", "title", r"red\-sea", "tag", "ab:c", "price", "-3")
+    node.call("HSET", "book:2", "title", "red sea", "tag", "abc", "price", "-4")
+    assert found(node, query, "PARAMS", "4", "three", "3", "escaped", r"red\-sea", "DIALECT", "2") == ["book:1"]

@@ -448,7 +448,11 @@ settings! {
         "DOCSCORE", "HAMMING",
     ]));
     /// The most documents that `FT.SEARCH` returns or leaves out.
-    search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, INT));
+    search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, MAX));
+    /// The most words or tags that a pattern such as `re*` stands for.
+    search_max_prefix_expansions: usize = "search-max-prefix-expansions", "200" => row(Int(1, MAX));
+    /// Bytes that such a pattern has at least.
+    search_min_prefix: usize = "search-min-prefix", "2" => row(Int(1, MAX));
 
     // What is observed.
     /// Microseconds from which a command is slow; below zero nothing is logged.

@@ -55,7 +55,7 @@ pub use fields::GeoUnit;
 pub use hits::Hits;
 pub use index::{Failures, Index, Sizes};
 pub use plan::Scorer;
-pub use query::{Dialect, Query, QueryOptions};
+pub use query::{Dialect, PatternLimits, Query, QueryOptions};
 pub use request::{
     AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions, Returned,
     SearchRequest, Settings, SortBy,

@@ -25,6 +25,8 @@ const NEAREST_MAX: usize = 1_000_000;
 pub enum Column {
     /// A value that the index has.
     Field(usize),
+    /// The same, and never in lower case.
+    Written(usize),
     /// How far a vector is away: from that of the `KNN`, or of the range with this number.
     Distance(Option<usize>),
     /// The document's score.
@@ -76,7 +78,8 @@ impl Run {
     /// Begins to answer a query. Rows will have a value for each of these names.
     pub fn new(index: &Index, query: Arc<Query>, names: &[&[u8]], scorer: Option<Scorer>) -> Run {
         let root = query.root.as_ref();
-        let preparation = root.map(|root| Preparation::new(index, root)).unwrap_or_default();
+        let preparation =
+            root.map(|root| Preparation::new(index, root, query.patterns)).unwrap_or_default();
         let column = |name: &&[u8]| column(index, &query, &preparation, name);
         let columns = names.iter().map(column).collect();
         Run {
@@ -103,6 +106,15 @@ impl Run {
     /// Sets the `PAYLOAD` with which `HAMMING` compares those of documents.
     pub fn set_payload(&mut self, payload: &[u8]) {
         self.payload = (self.scorer == Some(Scorer::Hamming)).then(|| payload.into());
+    }
+
+    /// Has a column show texts as the documents have them. JSON documents have lists of them, if those are wanted.
+    pub(crate) fn as_written(&mut self, index: &Index, column: usize, wants_lists: bool) {
+        let Column::Field(field) = self.columns[column] else { return };
+        let has_lists = index.definition.key_type == KeyType::Json
+            && !matches!(index.fields[field].columns, Columns::Numeric(_));
+        self.columns[column] =
+            if wants_lists && has_lists { Column::Load } else { Column::Written(field) };
     }
 
     /// Has rows end with an [explanation](Column::Explanation). Its parts are indented by a space for each level.
@@ -281,7 +293,8 @@ impl Read<'_> {
         batch.rows.push((documents.locator(doc), score));
         for column in columns {
             batch.values.push(match column {
-                Column::Field(field) => self.index.value(*field, doc),
+                Column::Field(field) => self.index.value(*field, doc, true),
+                Column::Written(field) => self.index.value(*field, doc, false),
                 Column::Score => Value::Number(score),
                 Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
                     Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
@@ -344,10 +357,10 @@ impl Index {
         )
     }
 
-    /// A document's value.
-    fn value(&self, field: usize, doc: u32) -> Value {
+    /// A document's value: as it is sorted, or as it was written.
+    fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
         let definition = &self.definition.fields[field];
-        let lower = definition.sortable && !definition.unnormalized;
+        let lower = is_sorted && definition.sortable && !definition.unnormalized;
         let text = match &self.fields[field].columns {
             Columns::Numeric(numbers) => {
                 return numbers.get(doc).map_or(Value::Null, Value::Number);

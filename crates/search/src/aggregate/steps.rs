@@ -26,6 +26,8 @@ pub struct Source {
     pub name: Box<[u8]>,
     /// The field, the path in a JSON document, or something that the query yields.
     pub field: Box<[u8]>,
+    /// Whether `LOAD` has asked for it.
+    pub(crate) is_loaded: bool,
     /// Where it stands in a row.
     pub(super) place: usize,
 }
@@ -157,7 +159,12 @@ impl<'d> Steps<'d> {
             return place;
         }
         let place = self.add_name(name);
-        self.sources.push(Source { name: name.into(), field: field.into(), place });
+        self.sources.push(Source {
+            name: name.into(),
+            field: field.into(),
+            is_loaded: false,
+            place,
+        });
         place
     }
 
@@ -188,7 +195,9 @@ impl<'d> Steps<'d> {
         while let Some(field) = fields.next() {
             let field = field.strip_prefix(b"@").unwrap_or(field);
             let name = if fields.has("AS") { fields.value("LOAD")? } else { field };
-            self.add_source(name, field);
+            let place = self.add_source(name, field);
+            let source = self.sources.iter_mut().filter(|source| source.place == place);
+            source.for_each(|source| source.is_loaded = true);
         }
         Ok(())
     }

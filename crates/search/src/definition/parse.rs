@@ -158,7 +158,7 @@ impl Definition {
                 break;
             } else if arguments.has("SORTABLE") {
                 field.sortable = true;
-                if !matches!(field.kind, FieldKind::Numeric | FieldKind::Geo) {
+                if field.kind != FieldKind::Geo {
                     field.unnormalized |= arguments.has("UNF");
                 }
             } else if arguments.has("NOINDEX") {

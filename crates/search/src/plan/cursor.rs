@@ -214,6 +214,18 @@ impl<'i> Cursor<'i> {
         }
     }
 
+    /// Whether it has found words in the document at which it is.
+    pub(super) fn has_words(&self, doc: u32) -> bool {
+        self.is_at(doc)
+            && match &self.kind {
+                Kind::Term(..) | Kind::First(..) => true,
+                Kind::And(cursors, _) | Kind::Or(cursors, _) => {
+                    cursors.iter().any(|cursor| cursor.has_words(doc))
+                }
+                _ => false,
+            }
+    }
+
     /// Whether it puts others together.
     pub(super) fn is_group(&self) -> bool {
         matches!(self.kind, Kind::And(..) | Kind::Or(..) | Kind::First(..))

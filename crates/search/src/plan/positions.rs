@@ -17,6 +17,10 @@ fn all_positions(cursors: &[Cursor<'_>], doc: u32) -> Vec<Vec<u32>> {
 pub(super) fn are_near(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
     let mut positions = all_positions(cursors, doc);
     positions.retain(|positions| !positions.is_empty());
+    if positions.is_empty() {
+        // Tags and numbers stand nowhere. Words without positions cannot be shown to be near.
+        return !cursors.iter().any(|cursor| cursor.has_words(doc));
+    }
     if in_order { are_in_order(&positions, slop) } else { are_together(&positions, slop) }
 }
 

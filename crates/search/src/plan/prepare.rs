@@ -8,15 +8,9 @@ use roaring::RoaringBitmap;
 use crate::expand::{Pattern, Scan};
 use crate::fields::{Circle, NumericField, Range};
 use crate::index::{Columns, Index};
-use crate::query::{Kind, Node, TagValue, Within};
+use crate::query::{Kind, Node, PatternLimits, TagValue, Within};
 use crate::shape::ShapeSearch;
 use crate::vector::{Accepted, VectorField, VectorSearch, Wanted};
-
-/// The most words or tags that a pattern stands for. What fits beyond is left out, as in Redis.
-const EXPANSIONS_MAX: usize = 200;
-
-/// Letters that a pattern has at least, unless it has wildcards.
-const PATTERN_BYTES_MIN: usize = 2;
 
 /// Documents that are collected for a range at most. More are found by looking at the column.
 const COLLECTED_MAX: usize = 50_000;
@@ -45,6 +39,7 @@ pub(crate) struct Preparation {
     /// The names under which rows have distances, and whose they are.
     distances: Vec<(Box<[u8]>, usize)>,
     truncated: bool,
+    patterns: PatternLimits,
 }
 
 #[derive(Debug, Clone)]
@@ -59,15 +54,17 @@ enum Task {
 }
 
 impl Preparation {
-    pub(crate) fn new(index: &Index, root: &Node) -> Preparation {
-        let mut preparation = Preparation::default();
+    pub(crate) fn new(index: &Index, root: &Node, patterns: PatternLimits) -> Preparation {
+        let mut preparation = Preparation { patterns, ..Preparation::default() };
         preparation.add(index, root);
         preparation
     }
 
     fn add(&mut self, index: &Index, node: &Node) {
         match &node.kind {
-            Kind::Pattern(pattern) => self.tasks.push_back(Task::Words(scan(pattern))),
+            Kind::Pattern(pattern) => {
+                self.tasks.push_back(Task::Words(scan(pattern, self.patterns)))
+            }
             Kind::Numeric(name, range) => self.tasks.push_back(Task::Numeric(name.clone(), *range)),
             Kind::Geo(name, circle) => self.tasks.push_back(Task::Geo(name.clone(), *circle)),
             Kind::Shape(filter) => {
@@ -99,7 +96,7 @@ impl Preparation {
                         }
                         _ => pattern.clone(),
                     };
-                    self.tasks.push_back(Task::Tags(name.clone(), scan(&pattern)));
+                    self.tasks.push_back(Task::Tags(name.clone(), scan(&pattern, self.patterns)));
                 }
             }
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
@@ -118,7 +115,7 @@ impl Preparation {
             }
             let Some(prepared) = task.run(index, budget) else { return false };
             if let Prepared::Terms(terms) = &prepared {
-                self.truncated |= terms.len() == EXPANSIONS_MAX;
+                self.truncated |= terms.len() == self.patterns.words_max;
             }
             self.done.push(prepared);
             self.tasks.pop_front();
@@ -144,14 +141,14 @@ impl Preparation {
 }
 
 /// A search for what fits a pattern. Those with one letter would fit half of all words.
-fn scan(pattern: &Pattern) -> Scan {
+fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
     let limit = match pattern {
         Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part)
-            if part.len() < PATTERN_BYTES_MIN =>
+            if part.len() < limits.bytes_min =>
         {
             0
         }
-        _ => EXPANSIONS_MAX,
+        _ => limits.words_max,
     };
     Scan::new(pattern.clone(), limit)
 }

@@ -55,6 +55,21 @@ impl Dialect {
     }
 }
 
+/// How far patterns such as `re*` go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PatternLimits {
+    /// `MAXEXPANSIONS`: the most words or tags that one stands for. What fits beyond is left out.
+    pub words_max: usize,
+    /// `MINPREFIX`: a shorter one fits nothing, unless it has wildcards.
+    pub bytes_min: usize,
+}
+
+impl Default for PatternLimits {
+    fn default() -> PatternLimits {
+        PatternLimits { words_max: 200, bytes_min: 2 }
+    }
+}
+
 /// What a query is read with.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct QueryOptions<'a> {
@@ -74,6 +89,8 @@ pub struct QueryOptions<'a> {
     pub slop: Option<u32>,
     /// `INORDER`: whether they stand in the order of the query.
     pub in_order: bool,
+    /// How far patterns go.
+    pub patterns: PatternLimits,
 }
 
 /// A query that has been read.
@@ -87,6 +104,7 @@ pub struct Query {
     pub(crate) in_order: bool,
     /// The language of its stems.
     pub(crate) language: Language,
+    pub(crate) patterns: PatternLimits,
 }
 
 impl Query {

@@ -73,8 +73,8 @@ impl Query {
         {
             Expander::new(definition, options.language).expand(root, None)?;
         }
-        let QueryOptions { slop, in_order, language, .. } = *options;
-        let query = Query { root, nearest, slop, in_order, language };
+        let QueryOptions { slop, in_order, language, patterns, .. } = *options;
+        let query = Query { root, nearest, slop, in_order, language, patterns };
         query.check_distance_names()?;
         Ok(query)
     }
@@ -385,8 +385,8 @@ impl<'q> Parser<'q> {
                     self.phrase(value)?
                 }
                 Text::Word(_) => self.word(&text(value)),
-                // A parameter is looked for as it is.
-                Text::Param(_) => Some(Node::new(Kind::Word(text(value).to_lowercase().into()))),
+                // A parameter is one word, whatever signs it has.
+                Text::Param(_) => Some(Node::new(Kind::Word(self.lower(word)?.into()))),
             };
             node = Node::and(node, one);
             if !self.is_first_dialect() {

@@ -156,8 +156,13 @@ impl<'q> Parser<'q> {
     }
 
     fn number(&mut self, item: Item<'q>) -> Result<f64, SearchError> {
-        let value = parse::<f64>(self.item_value(item.0)?).filter(|value| !value.is_nan());
-        value.ok_or_else(|| self.error_with(item))
+        let (sign, written) = match item.0 {
+            [b'-', b'$', ..] => (-1.0, &item.0[1..]),
+            [b'+', b'$', ..] => (1.0, &item.0[1..]),
+            written => (1.0, written),
+        };
+        let value = parse::<f64>(self.item_value(written)?).filter(|value| !value.is_nan());
+        value.map(|value| sign * value).ok_or_else(|| self.error_with(item))
     }
 
     /// An end of a range, and whether it belongs to it.
@@ -229,12 +234,6 @@ impl<'q> Parser<'q> {
         self.skip_spaces();
         let start = self.lexer.at;
         let has_params = self.options.dialect != super::Dialect::One;
-        if let [mark @ b'"', ..] | [mark @ b'\'', b'\'', ..] = self.lexer.query[start..] {
-            self.lexer.at += 1;
-            let quoted = self.lexer.quoted(mark).ok_or_else(|| self.error_at(start))?;
-            self.skip_spaces();
-            return Ok(TagValue::Tag(unescape(quoted).into()));
-        }
         if has_params && self.lexer.query[start..].starts_with(b"w'") {
             let (Token::Wildcard(pattern), _) = self.lexer.next() else {
                 return Err(self.error_at(start));
@@ -244,6 +243,14 @@ impl<'q> Parser<'q> {
         }
         let star_before = self.lexer.peek_byte(0) == Some(b'*');
         self.lexer.at += usize::from(star_before);
+        if let [mark @ b'"', ..] | [mark @ b'\'', b'\'', ..] = self.lexer.query[self.lexer.at..] {
+            self.lexer.at += 1;
+            let quoted = self.lexer.quoted(mark).ok_or_else(|| self.error_at(start))?;
+            let star_behind = self.lexer.peek_byte(0) == Some(b'*');
+            self.lexer.at += usize::from(star_behind);
+            self.skip_spaces();
+            return Ok(starred(unescape(quoted), star_before, star_behind));
+        }
         let (tag, star_behind) = if has_params && self.lexer.peek_byte(0) == Some(b'$') {
             self.lexer.at += 1;
             let name = self.lexer.word();
@@ -262,13 +269,7 @@ impl<'q> Parser<'q> {
         if tag.is_empty() && (!written.starts_with(b"$") || star_behind) {
             return Err(self.error_at(self.lexer.at.min(self.lexer.query.len() - 1)));
         }
-        let tag = tag.into();
-        Ok(match (star_before, star_behind) {
-            (false, false) => TagValue::Tag(tag),
-            (false, true) => TagValue::Pattern(Pattern::Prefix(tag)),
-            (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),
-            (true, true) => TagValue::Pattern(Pattern::Infix(tag)),
-        })
+        Ok(starred(tag, star_before, star_behind))
     }
 
     /// A tag up to its end, with single spaces, and whether a star follows.
@@ -305,6 +306,17 @@ impl<'q> Parser<'q> {
         while self.lexer.peek_byte(0).is_some_and(|byte| byte.is_ascii_whitespace()) {
             self.lexer.at += 1;
         }
+    }
+}
+
+/// A tag, or the pattern that stars make of it.
+fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
+    let tag = tag.into();
+    match (star_before, star_behind) {
+        (false, false) => TagValue::Tag(tag),
+        (false, true) => TagValue::Pattern(Pattern::Prefix(tag)),
+        (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),
+        (true, true) => TagValue::Pattern(Pattern::Infix(tag)),
     }
 }
 

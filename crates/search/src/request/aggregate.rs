@@ -8,7 +8,7 @@ use crate::arguments::Arguments;
 use crate::definition::Definition;
 use crate::error::SearchError;
 use crate::index::Index;
-use crate::query::Query;
+use crate::query::{Dialect, Query};
 use crate::run::Run;
 
 /// An `FT.AGGREGATE`.
@@ -82,7 +82,11 @@ impl AggregateRequest {
         let names: Vec<&[u8]> = sources.iter().map(|source| &*source.field).collect();
         let needs_scores = self.options.with_scores || names.contains(&&b"__score"[..]);
         let scorer = needs_scores.then_some(self.options.scorer);
-        Run::new(index, self.query.clone(), &names, scorer)
+        let mut run = Run::new(index, self.query.clone(), &names, scorer);
+        for column in (0..sources.len()).filter(|column| sources[*column].is_loaded) {
+            run.as_written(index, column, self.options.dialect >= Dialect::Three);
+        }
+        run
     }
 }
 

@@ -6,7 +6,7 @@ use crate::arguments::{Arguments, parse};
 use crate::definition::{Definition, KeyType, Language};
 use crate::error::{SearchError, text};
 use crate::plan::Scorer;
-use crate::query::{Dialect, Query, QueryOptions};
+use crate::query::{Dialect, PatternLimits, Query, QueryOptions};
 
 /// The most parameters: each that a query names is looked for among all.
 const PARAMS_MAX: usize = 10_000;
@@ -20,12 +20,19 @@ pub struct Settings {
     pub scorer: Scorer,
     /// `MAXSEARCHRESULTS`: the most rows of an `FT.SEARCH`, and the highest offset.
     pub search_rows_max: usize,
+    /// How far patterns go.
+    pub patterns: PatternLimits,
 }
 
 impl Default for Settings {
     /// Those of Redis Stack 7.4.
     fn default() -> Settings {
-        Settings { dialect: Dialect::One, scorer: Scorer::Tfidf, search_rows_max: 1_000_000 }
+        Settings {
+            dialect: Dialect::One,
+            scorer: Scorer::Tfidf,
+            search_rows_max: 1_000_000,
+            patterns: PatternLimits::default(),
+        }
     }
 }
 
@@ -67,6 +74,7 @@ pub(super) struct Reader<'a> {
     in_fields: &'a [&'a [u8]],
     slop: Option<u32>,
     in_order: bool,
+    patterns: PatternLimits,
 }
 
 impl<'a> Reader<'a> {
@@ -93,6 +101,7 @@ impl<'a> Reader<'a> {
             in_fields: &[],
             slop: None,
             in_order: false,
+            patterns: settings.patterns,
         }
     }
 
@@ -228,6 +237,7 @@ impl<'a> Reader<'a> {
             in_fields: self.in_fields,
             slop: self.slop,
             in_order: self.in_order,
+            patterns: self.patterns,
         };
         Ok((Query::parse(query, self.definition, &options)?, self.options.clone()))
     }

@@ -244,7 +244,12 @@ async fn describe(
         let dialect = request.options.dialect;
         let payload = definition.payload_field.as_ref().filter(|_| request.options.with_payloads);
         let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
-        Some((fields(&key, &document, request, &row), payload))
+        let mut fields = fields(&key, &document, request, &row);
+        if request.returned.is_none() {
+            // The payload has its own place in the reply.
+            fields.retain(|(name, _)| Some(name) != definition.payload_field.as_ref());
+        }
+        Some((fields, payload))
     })
     .await?;
     let is_near = request.query.nearest_count().is_some();

@@ -2,7 +2,7 @@
 
 use slotward_commands::CmdError;
 use slotward_resp::Protocol;
-use slotward_search::{Dialect, Scorer, Settings};
+use slotward_search::{Dialect, PatternLimits, Scorer, Settings};
 use slotward_types::glob_match;
 
 use super::search::TIMED_OUT;
@@ -23,6 +23,9 @@ const SETTINGS: &[(&str, Source)] = &[
     ("DEFAULT_DIALECT", Source::Setting("search-default-dialect")),
     ("DEFAULT_SCORER", Source::Setting("search-default-scorer")),
     ("MAXSEARCHRESULTS", Source::Setting("search-max-search-results")),
+    ("MAXEXPANSIONS", Source::Setting("search-max-prefix-expansions")),
+    ("MAXPREFIXEXPANSIONS", Source::Setting("search-max-prefix-expansions")),
+    ("MINPREFIX", Source::Setting("search-min-prefix")),
     ("MAXAGGREGATERESULTS", Source::Fixed("unlimited")),
     ("CURSOR_MAX_IDLE", Source::Fixed("300000")),
 ];
@@ -35,6 +38,10 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
         dialect: Dialect::new(settings.search_default_dialect).expect("the setting was checked"),
         scorer: scorer.expect("the setting was checked"),
         search_rows_max: settings.search_max_search_results,
+        patterns: PatternLimits {
+            words_max: settings.search_max_prefix_expansions,
+            bytes_min: settings.search_min_prefix,
+        },
     }
 }
 
