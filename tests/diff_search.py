@@ -29,13 +29,14 @@ def _tags(w):
 
 
 def _create(w):
+    # That server looks through old keys in the background, so its answers would depend on the moment.
     if w.chance(0.5):
-        return ["FT.CREATE", HASHES, "PREFIX", "1", "h:", "SCHEMA", "title", "TEXT", "SORTABLE", "body", "TEXT", "tag",
-                "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO",
+        return ["FT.CREATE", HASHES, "SKIPINITIALSCAN", "PREFIX", "1", "h:", "SCHEMA", "title", "TEXT", "SORTABLE",
+                "body", "TEXT", "tag", "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO",
                 "area", "GEOSHAPE", "FLAT"]
-    return ["FT.CREATE", DOCUMENTS, "ON", "JSON", "PREFIX", "1", "j:", "SCHEMA", "$.title", "AS", "title", "TEXT",
-            "$.body", "AS", "body", "TEXT", "$.tag[*]", "AS", "tag", "TAG", "$.n", "AS", "n", "NUMERIC", "$.u", "AS",
-            "u", "NUMERIC", "SORTABLE", "$.place", "AS", "place", "GEO"]
+    return ["FT.CREATE", DOCUMENTS, "SKIPINITIALSCAN", "ON", "JSON", "PREFIX", "1", "j:", "SCHEMA", "$.title", "AS",
+            "title", "TEXT", "$.body", "AS", "body", "TEXT", "$.tag[*]", "AS", "tag", "TAG", "$.n", "AS", "n",
+            "NUMERIC", "$.u", "AS", "u", "NUMERIC", "SORTABLE", "$.place", "AS", "place", "GEO"]
 
 
 def _place(w):

@@ -303,12 +303,12 @@ SCANS = {"SCAN", "SSCAN", "HSCAN", "ZSCAN"}
 def comparable(command, reply):
     """The reply without what may differ."""
     name = command[0]
+    if name.startswith("FT."):
+        return diff_search.comparable(command, reply)
     if isinstance(reply, Error):
         return reply
     if name.startswith("JSON."):
         return diff_json.comparable(command, reply)
-    if name.startswith("FT."):
-        return diff_search.comparable(command, reply)
     if name.startswith("TDIGEST."):
         return diff_sketch.comparable(command, reply)
     if name.startswith("TS."):
