@@ -9,8 +9,9 @@
 //! - A line break ends a word. Letters outside ASCII are compared in lower case, too.
 //! - Patterns (`*ion`, `%word%`) fit words, not stems. A phrase with the same word twice wants it twice.
 //! - Signs in tags need no backslash unless they mean something. `3-2` in an expression is one.
-//! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first and last words of a text.
-//! - `GEOSHAPE` is refused, and so is the language `chinese`.
+//! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first word of a text.
+//! - A point is within itself, and a document with an unfit shape is not indexed.
+//! - Each Chinese character is a word. A word of a query is the phrase of its characters.
 //!
 //! **Invariants:** a query sees each document that existed when it began, once. Memory for an answer is
 //! limited before it is taken, and so is nesting. A document is indexed as a whole or not at all.
@@ -33,9 +34,9 @@ mod plan;
 mod query;
 mod request;
 mod run;
+mod shape;
 mod spell;
 mod store;
-mod suggest;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -51,16 +52,16 @@ pub use document::{Content, DocNumber, Document, Item, Locator};
 pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Marker, Summary, Tags};
 pub use fields::GeoUnit;
-pub use fusion::Fusion;
 pub use hits::Hits;
 pub use index::{Failures, Index, Sizes};
 pub use plan::Scorer;
-pub use query::{Dialect, Query, QueryOptions};
+pub use query::{Dialect, PatternLimits, Query, QueryOptions};
 pub use request::{
-    AggregateRequest, CursorOptions, RequestOptions, Returned, SearchRequest, Settings, SortBy,
+    AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions, Returned,
+    SearchRequest, Settings, SortBy,
 };
 pub use run::{Batch, Column, Run};
+pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
-pub use suggest::{Completion, Suggestion, SuggestionGet, SuggestionPut, Suggestions};
 pub use text::StopWords;
 pub use value::Value;

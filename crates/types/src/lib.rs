@@ -7,6 +7,7 @@
 
 mod glob;
 mod id;
+mod mistakes;
 mod parts;
 mod slot;
 mod time;
@@ -14,11 +15,15 @@ mod wide;
 
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
+pub use mistakes::Mistakes;
 pub use parts::{InvalidParts, ReadParts, WriteParts};
 pub use slot::{InvalidSlot, Slot, hash_tag, slot_of};
 pub use time::{Millis, UnixMillis};
 #[cfg(target_arch = "x86_64")]
 pub use wide::has_wide_registers;
+
+/// The version of Redis that clients are to take us for. They choose commands and forms of replies by it.
+pub const REDIS_VERSION: &str = "8.2.3";
 
 /// What is added to a sentinel's RESP port to get its gRPC port, unless that is told. From 26379 it
 /// stays below the ports that Linux hands out to outgoing connections (32768 and up): one of those,

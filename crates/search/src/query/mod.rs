@@ -9,12 +9,15 @@ mod parser;
 mod tests;
 mod values;
 
+use std::sync::Arc;
+
 pub(crate) use expansion::Expansion;
 
 use crate::definition::Language;
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::fields::{Circle, Range};
+use crate::shape::{Relation, Shape};
 
 /// The deepest nesting. Parser and plan use the stack for each level.
 const DEPTH_MAX: usize = 100;
@@ -24,6 +27,9 @@ const NODES_MAX: usize = 10_000;
 
 /// The most tags of a query. All of a field are looked up once and put together.
 const TAGS_MAX: usize = 1_000_000;
+
+/// The most text of all shapes of a query. Each part that names a parameter reads it again.
+const SHAPE_BYTES_MAX: usize = 2 << 20;
 
 /// A version of the query language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -49,6 +55,21 @@ impl Dialect {
     }
 }
 
+/// How far patterns such as `re*` go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PatternLimits {
+    /// `MAXEXPANSIONS`: the most words or tags that one stands for. What fits beyond is left out.
+    pub words_max: usize,
+    /// `MINPREFIX`: a shorter one fits nothing, unless it has wildcards.
+    pub bytes_min: usize,
+}
+
+impl Default for PatternLimits {
+    fn default() -> PatternLimits {
+        PatternLimits { words_max: 200, bytes_min: 2 }
+    }
+}
+
 /// What a query is read with.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct QueryOptions<'a> {
@@ -68,6 +89,8 @@ pub struct QueryOptions<'a> {
     pub slop: Option<u32>,
     /// `INORDER`: whether they stand in the order of the query.
     pub in_order: bool,
+    /// How far patterns go.
+    pub patterns: PatternLimits,
 }
 
 /// A query that has been read.
@@ -81,6 +104,7 @@ pub struct Query {
     pub(crate) in_order: bool,
     /// The language of its stems.
     pub(crate) language: Language,
+    pub(crate) patterns: PatternLimits,
 }
 
 impl Query {
@@ -113,6 +137,11 @@ impl Query {
     /// The name of the distance, and how many of the nearest vectors are wanted.
     pub(crate) fn nearest(&self) -> Option<(&[u8], usize)> {
         self.nearest.as_ref().map(|nearest| (&*nearest.distance_as, nearest.count))
+    }
+
+    /// Tags choose documents, and add nothing to their scores.
+    pub(crate) fn mute_tags(&mut self) {
+        self.root.iter_mut().for_each(Node::mute_tags);
     }
 
     /// Documents have to fit this as well. Nothing fits a query of stop words, then as before.
@@ -168,6 +197,8 @@ pub(crate) enum Kind {
     Optional(Box<Node>),
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
+    /// `[WITHIN $shape]` and its like.
+    Shape(Box<ShapeFilter>),
     Tag(Box<[u8]>, Vec<TagValue>),
     Missing(Box<[u8]>),
     /// `[VECTOR_RANGE …]`
@@ -184,6 +215,15 @@ pub(crate) struct Within {
     pub(crate) param: Box<[u8]>,
     pub(crate) epsilon: Option<f64>,
     pub(crate) distance_as: Option<Box<[u8]>>,
+}
+
+/// Documents whose shape lies in some way to another one.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ShapeFilter {
+    pub(crate) field: Box<[u8]>,
+    pub(crate) relation: Relation,
+    pub(crate) shape: Arc<Shape>,
+    pub(crate) written: Box<[u8]>,
 }
 
 /// One of the tags between braces.
@@ -246,6 +286,23 @@ impl Node {
                 nodes.iter().for_each(|node| node.distance_names(names));
             }
             Kind::Not(node) | Kind::Optional(node) => node.distance_names(names),
+            _ => {}
+        }
+    }
+
+    fn is_empty_text(&self) -> bool {
+        match &self.kind {
+            Kind::Word(word) => word.is_empty(),
+            Kind::Phrase(nodes) => nodes.iter().all(Node::is_empty_text),
+            _ => false,
+        }
+    }
+
+    fn mute_tags(&mut self) {
+        match &mut self.kind {
+            Kind::Tag(..) => self.attributes.weight = Some(0.0),
+            Kind::And(nodes) | Kind::Or(nodes) => nodes.iter_mut().for_each(Node::mute_tags),
+            Kind::Optional(node) => node.mute_tags(),
             _ => {}
         }
     }

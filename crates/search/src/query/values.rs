@@ -2,12 +2,13 @@
 
 use super::lexer::Token;
 use super::parser::{Parser, unescape};
-use super::{Kind, Node, TAGS_MAX, TagValue, Within};
+use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, Within};
 use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
 use crate::error::SearchError;
 use crate::expand::Pattern;
 use crate::fields::{Circle, GeoUnit, Range, is_place};
+use crate::shape::{Relation, Shape, Surface};
 
 /// What a parameter is called.
 type Name = Box<[u8]>;
@@ -16,7 +17,7 @@ type Name = Box<[u8]>;
 type Item<'q> = (&'q [u8], usize);
 
 impl<'q> Parser<'q> {
-    /// `[from to]`, `[longitude latitude radius unit]` or `[VECTOR_RANGE radius $vector]`
+    /// `[from to]`, `[longitude latitude radius unit]`, `[WITHIN $shape]` or `[VECTOR_RANGE radius $vector]`
     pub(super) fn range(&mut self, name: &[u8]) -> Result<Node, SearchError> {
         self.take();
         let items = self.items()?;
@@ -38,6 +39,12 @@ impl<'q> Parser<'q> {
             [one] if self.options.dialect != super::Dialect::One => {
                 let value = self.number(one)?;
                 Ok(Node::new(Kind::Numeric(name, Range::closed(value, value))))
+            }
+            [(word, _), shape]
+                if self.options.dialect != super::Dialect::One
+                    && let Some(relation) = Relation::named(word) =>
+            {
+                self.shape(name, relation, shape)
             }
             [from, to] => {
                 let [(min, with_min), (max, with_max)] = [self.limit(from)?, self.limit(to)?];
@@ -64,6 +71,32 @@ impl<'q> Parser<'q> {
                 Err(self.error_with((near, self.lexer.at - 1)))
             }
         }
+    }
+
+    /// The shape in a parameter. A query for a field of another type finds nothing.
+    fn shape(
+        &mut self,
+        field: Name,
+        relation: Relation,
+        item: Item<'q>,
+    ) -> Result<Node, SearchError> {
+        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_with(item)) };
+        let written = self.param(param)?;
+        self.shape_bytes += written.len();
+        if self.shape_bytes > SHAPE_BYTES_MAX {
+            return Err(SearchError::new(format!(
+                "Query has more than {SHAPE_BYTES_MAX} bytes of shapes"
+            )));
+        }
+        let surface = match self.definition.field(&field).map(|at| &self.definition.fields[at].kind)
+        {
+            Some(FieldKind::Shape(surface)) => *surface,
+            _ => Surface::Flat,
+        };
+        let shape = Shape::parse(written, surface)
+            .map_err(|why| SearchError::new(format!("Error querying geoshape index: {why}")))?;
+        let filter = ShapeFilter { field, relation, shape: shape.into(), written: written.into() };
+        Ok(Node::new(Kind::Shape(filter.into())))
     }
 
     /// `@name==5` and its like.
@@ -123,8 +156,13 @@ impl<'q> Parser<'q> {
     }
 
     fn number(&mut self, item: Item<'q>) -> Result<f64, SearchError> {
-        let value = parse::<f64>(self.item_value(item.0)?).filter(|value| !value.is_nan());
-        value.ok_or_else(|| self.error_with(item))
+        let (sign, written) = match item.0 {
+            [b'-', b'$', ..] => (-1.0, &item.0[1..]),
+            [b'+', b'$', ..] => (1.0, &item.0[1..]),
+            written => (1.0, written),
+        };
+        let value = parse::<f64>(self.item_value(written)?).filter(|value| !value.is_nan());
+        value.map(|value| sign * value).ok_or_else(|| self.error_with(item))
     }
 
     /// An end of a range, and whether it belongs to it.
@@ -176,8 +214,10 @@ impl<'q> Parser<'q> {
                 return Err(SearchError::new(format!("Query has more than {TAGS_MAX} tags")));
             }
             let tag = self.tag()?;
-            if matches!(tag, TagValue::Pattern(_)) {
-                self.count()?;
+            match &tag {
+                TagValue::Pattern(_) => self.count()?,
+                TagValue::Tag(tag) if tag.is_empty() => self.check_empty(&[name])?,
+                TagValue::Tag(_) => {}
             }
             values.push(tag);
             match self.lexer.peek_byte(0) {
@@ -194,12 +234,6 @@ impl<'q> Parser<'q> {
         self.skip_spaces();
         let start = self.lexer.at;
         let has_params = self.options.dialect != super::Dialect::One;
-        if self.lexer.peek_byte(0) == Some(b'"') {
-            self.lexer.at += 1;
-            let quoted = self.lexer.quoted(b'"').ok_or_else(|| self.error_at(start))?;
-            self.skip_spaces();
-            return Ok(TagValue::Tag(unescape(quoted).into()));
-        }
         if has_params && self.lexer.query[start..].starts_with(b"w'") {
             let (Token::Wildcard(pattern), _) = self.lexer.next() else {
                 return Err(self.error_at(start));
@@ -209,6 +243,14 @@ impl<'q> Parser<'q> {
         }
         let star_before = self.lexer.peek_byte(0) == Some(b'*');
         self.lexer.at += usize::from(star_before);
+        if let [mark @ b'"', ..] | [mark @ b'\'', b'\'', ..] = self.lexer.query[self.lexer.at..] {
+            self.lexer.at += 1;
+            let quoted = self.lexer.quoted(mark).ok_or_else(|| self.error_at(start))?;
+            let star_behind = self.lexer.peek_byte(0) == Some(b'*');
+            self.lexer.at += usize::from(star_behind);
+            self.skip_spaces();
+            return Ok(starred(unescape(quoted), star_before, star_behind));
+        }
         let (tag, star_behind) = if has_params && self.lexer.peek_byte(0) == Some(b'$') {
             self.lexer.at += 1;
             let name = self.lexer.word();
@@ -223,16 +265,11 @@ impl<'q> Parser<'q> {
             self.note(start, written);
         }
         self.skip_spaces();
-        if tag.is_empty() {
+        // Only a parameter can be the empty tag without quotation marks.
+        if tag.is_empty() && (!written.starts_with(b"$") || star_behind) {
             return Err(self.error_at(self.lexer.at.min(self.lexer.query.len() - 1)));
         }
-        let tag = tag.into();
-        Ok(match (star_before, star_behind) {
-            (false, false) => TagValue::Tag(tag),
-            (false, true) => TagValue::Pattern(Pattern::Prefix(tag)),
-            (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),
-            (true, true) => TagValue::Pattern(Pattern::Infix(tag)),
-        })
+        Ok(starred(tag, star_before, star_behind))
     }
 
     /// A tag up to its end, with single spaces, and whether a star follows.
@@ -269,6 +306,17 @@ impl<'q> Parser<'q> {
         while self.lexer.peek_byte(0).is_some_and(|byte| byte.is_ascii_whitespace()) {
             self.lexer.at += 1;
         }
+    }
+}
+
+/// A tag, or the pattern that stars make of it.
+fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
+    let tag = tag.into();
+    match (star_before, star_behind) {
+        (false, false) => TagValue::Tag(tag),
+        (false, true) => TagValue::Pattern(Pattern::Prefix(tag)),
+        (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),
+        (true, true) => TagValue::Pattern(Pattern::Infix(tag)),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::arguments::Arguments;
 use crate::definition::Definition;
 use crate::error::SearchError;
 use crate::index::Index;
-use crate::query::Query;
+use crate::query::{Dialect, Query};
 use crate::run::Run;
 
 /// An `FT.AGGREGATE`.
@@ -71,7 +71,8 @@ impl AggregateRequest {
             }
         }
         let (query, options) = reader.finish(written)?;
-        let aggregation = Aggregation::with_scores(adds_scores, &steps, definition, &query, seed)?;
+        let names: &[&[u8]] = if adds_scores { &[b"__score"] } else { &[] };
+        let aggregation = Aggregation::with_values(names, &steps, definition, &query, seed)?;
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }
 
@@ -81,7 +82,11 @@ impl AggregateRequest {
         let names: Vec<&[u8]> = sources.iter().map(|source| &*source.field).collect();
         let needs_scores = self.options.with_scores || names.contains(&&b"__score"[..]);
         let scorer = needs_scores.then_some(self.options.scorer);
-        Run::new(index, self.query.clone(), &names, scorer)
+        let mut run = Run::new(index, self.query.clone(), &names, scorer);
+        for column in (0..sources.len()).filter(|column| sources[*column].is_loaded) {
+            run.as_written(index, column, self.options.dialect >= Dialect::Three);
+        }
+        run
     }
 }
 
@@ -90,7 +95,7 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 /// `[COUNT rows] [MAXIDLE milliseconds]`
-fn read_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions, SearchError> {
+pub(super) fn read_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions, SearchError> {
     let mut cursor = CursorOptions::default();
     loop {
         if arguments.has("COUNT") {
