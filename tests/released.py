@@ -44,7 +44,8 @@ DATA = [
 
 def processes(folder: pathlib.Path) -> harness.Group:
     """One sentinel, a master with snapshots, a master with a log, and a replica. None is started."""
-    group, sentinel = harness.Group(folder, sentinel_count=0), f"{HOST}:{SENTINEL_PORT}"
+    group, sentinel = harness.Group(folder, sentinel_count=1), f"{HOST}:{SENTINEL_PORT}"
+    group.sentinels[0].folder.rmdir()
     command = [BINARY, "sentinel", "--port", SENTINEL_PORT, "--dir", ".", "--bind", HOST, "--peers", sentinel]
     group.sentinels = [Process(command, SENTINEL_PORT, folder / "sentinel")]
     for port, log in zip(NODE_PORTS, ["no", "yes", "yes"], strict=True):
@@ -73,7 +74,7 @@ def write(folder: pathlib.Path) -> None:
     master = next(node for node in group.nodes if node.info("replication")["role"] == "master")
     master.call("FUNCTION", "LOAD", LIBRARY)
     master.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
-    slotward("cluster", "config", "--cluster", first.address, "set", "maxmemory-policy", "volatile-lru")
+    slotward("cluster", "config", "--cluster", first.address, "maxmemory-policy=volatile-lru")
     shared = [["FUNCTION", "LIST"], ["ACL", "GETUSER", "reader"], ["CONFIG", "GET", "maxmemory-policy"]]
     try:
         master.call("FT.CREATE", "index", "PREFIX", 1, "hash", "SCHEMA", "b", "TEXT")
