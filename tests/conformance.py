@@ -404,6 +404,11 @@ def start_pair(folder, binary, cluster):
 
 def compare(peer, binary, protocol, cluster, count, seed, families):
     """Compares so many commands; prints each difference; returns how many there were."""
+    if cluster and peer in OF_MODULES:
+        # In cluster mode that server reads no documents for its searches: it lacks the coordinator.
+        families = [name for name in families or OF_MODULES[peer] if name != "search"]
+        if not families:
+            return 0
     with tempfile.TemporaryDirectory() as folder:
         ours, theirs = start_pair(folder, binary, cluster)
         try:
