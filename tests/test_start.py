@@ -43,7 +43,7 @@ def test_a_taken_port_is_named(folder):
 def test_version_and_help():
     for name in ("server", "sentinel"):
         status, out, _ = run_binary(name, "-v")
-        assert status == 0 and "v=7.2.4" in out
+        assert status == 0 and "v=8.2.3" in out
         status, out, _ = run_binary(name, "--help")
         assert status == 0 and "--OPTION" in out
 

@@ -15,6 +15,7 @@ use slotward_config::{
     CommandLine, Config, Settings, Sources, bytes_of, load, parse_command_line, text_of,
 };
 use slotward_system::PidFile;
+use slotward_types::REDIS_VERSION;
 
 use crate::log;
 use crate::roles::Role;
@@ -85,10 +86,10 @@ fn say(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In the form that tools look for: `… v=7.2.4 …`.
+/// In the form that tools look for: `… v=8.2.3 …`.
 fn version(role: Role) -> String {
     format!(
-        "Slotward {} v=7.2.4 slotward_version={} malloc=jemalloc bits={}",
+        "Slotward {} v={REDIS_VERSION} slotward_version={} malloc=jemalloc bits={}",
         role.name(),
         env!("CARGO_PKG_VERSION"),
         usize::BITS

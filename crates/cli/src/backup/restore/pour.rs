@@ -270,8 +270,11 @@ impl Folders {
             let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
             let file = Replacement::begin(disk, &format!("{SNAPSHOT}.unfinished"))?;
             let created_at = UnixMillis(jiff::Timestamp::now().as_millisecond());
-            let preamble =
-                Preamble { redis_version: "7.2.4".to_owned(), created_at, ..Preamble::default() };
+            let preamble = Preamble {
+                redis_version: slotward_types::REDIS_VERSION.to_owned(),
+                created_at,
+                ..Preamble::default()
+            };
             // Whether there are hashes with fields that end is not known yet.
             let form = Form { field_ttls: true, dialect: Dialect::Redis, ..Form::default() };
             let mut writer = Writer::new(&preamble, form);

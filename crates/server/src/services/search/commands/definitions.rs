@@ -265,25 +265,25 @@ pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// What becomes of an alias that is there already.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum WhenInUse {
     Refuse,
     Leave,
     Replace,
 }
 
 /// `FT.ALIASADD alias name`
-pub(super) fn add_alias(call: &mut NodeCall<'_>, taken: Taken) -> CommandResult {
+pub(super) fn add_alias(call: &mut NodeCall<'_>, taken: WhenInUse) -> CommandResult {
     let argv = call.argv;
     let (alias, name) = (&argv[1], &argv[2]);
     let search = &call.node.search;
-    if taken == Taken::Leave && search.find(alias).is_some() {
+    if taken == WhenInUse::Leave && search.find(alias).is_some() {
         call.reply.ok();
         return Ok(());
     }
     if !search.has(name) {
         return Err(CmdError::text("Unknown index name (or name is an alias itself)"));
     }
-    if search.find(alias).is_some() && (taken != Taken::Replace || search.has(alias)) {
+    if search.find(alias).is_some() && (taken != WhenInUse::Replace || search.has(alias)) {
         return Err(CmdError::text("Alias already exists"));
     }
     change(call, &Change::Alias { alias, name })?;

@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Gives an index another name.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::Taken::Refuse)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Refuse)),
     ),
     NodeCommand::new(
         command(
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Gives an index another name unless that is taken.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::Taken::Leave)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Leave)),
     ),
     NodeCommand::new(
         command(
@@ -148,7 +148,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Gives an index another name, which another may have had.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::Taken::Replace)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Replace)),
     ),
     NodeCommand::new(
         command("ft.aliasdel", 2, Flags::WRITE, &[Arg::string("alias")], "Removes an alias."),
