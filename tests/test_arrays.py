@@ -5,7 +5,7 @@ import random
 from redis.commands.core import (ArrayAggregateOperations, ArrayPredicateCombinator,
                                  ArrayPredicateType)
 
-from harness import eventually
+from harness import HOST, eventually
 from test_replication import follow, pair, same_data  # noqa: F401 (a fixture)
 
 LAST = 2**64 - 2
@@ -87,3 +87,14 @@ def test_a_replica_gets_arrays_whole_and_follows_their_changes(pair):  # noqa: F
     pipe.execute()
     same_data(master, replica)
     assert replica.call("ARGET", "long", 19_999) == "19999"
+
+
+def test_arrays_beside_fields_that_end_reach_replicas_and_files(start_node):
+    """Such fields make the stream one of Valkey's, which has no arrays."""
+    master = start_node("--rdb-dialect", "valkey", "--enable-debug-command", "yes")
+    master.call("ARSET", "array", 1000, "a")
+    master.call("HSETEX", "hash", "EX", 1000, "FIELDS", 1, "a", 1)
+    replica = start_node("--replicaof", f"{HOST} {master.port}")
+    eventually(lambda: replica.call("ARGET", "array", 1000) == "a", "the replica to have it")
+    master.call("DEBUG", "RELOAD")
+    assert master.call("ARGET", "array", 1000) == "a"

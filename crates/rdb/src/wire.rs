@@ -35,6 +35,8 @@ pub(crate) fn kind_in(version: u32, byte: u8) -> Option<u8> {
     match byte {
         ..=kind::STREAM_3 => Some(byte),
         kind::HASH_EXPIRING_OLD if version >= VERSION_VALKEY_MIN => Some(kind::HASH_VALKEY),
+        // Valkey has no arrays, and no use for their number in this version. We write them in its dialect, too.
+        kind::ARRAY if version == VERSION_VALKEY_MIN => Some(byte),
         _ if version >= VERSION_VALKEY_MIN => None,
         kind::HASH_EXPIRING_OLD..=kind::ARRAY => Some(byte),
         _ => None,
