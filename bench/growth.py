@@ -97,7 +97,7 @@ CASES = {
     "SORT": Case(1000, lambda n: [("SORT", "list")], numbers),
     "SORT GET": Case(50, lambda n: [("SORT", "list", *(["GET", "#"] * n))],
                      lambda n: [("RPUSH", "list", *range(50))]),
-    "LINSERT": Case(30, lambda n: (("LINSERT", "list", "BEFORE", 5, "x") for _ in range(n)),
+    "LINSERT": Case(30, lambda n: (("LINSERT", "list", "AFTER", 5, "x") for _ in range(n)),
                     lambda n: [("RPUSH", "list", *range(10))]),
     "COPY list": Case(10_000, lambda n: [("COPY", "list", "copy", "REPLACE")], numbers),
     "SADD": Case(5000, members("SADD", "set", lambda i: (f"m{i}",)), after=lambda n: flush),
