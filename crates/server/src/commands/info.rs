@@ -217,7 +217,7 @@ const SERVER: &[Field] = &[
     ("arch_bits", |_| usize::BITS.to_string()),
     ("monotonic_clock", |_| "POSIX clock_gettime".to_owned()),
     ("multiplexing_api", |seen| {
-        if seen.node.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
+        if seen.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
             .to_owned()
     }),
     ("atomicvar_api", |_| "c11-builtin".to_owned()),

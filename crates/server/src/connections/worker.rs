@@ -37,7 +37,7 @@ pub(crate) fn start_all(
             None => {}
         }
     }
-    node.uses_io_uring.store(rings > 0, Ordering::Relaxed);
+    node.clients.uses_io_uring.store(rings > 0, Ordering::Relaxed);
     match refusal {
         Some(error) if wish == "yes" => anyhow::bail!(
             "io-uring is yes, but the kernel refuses io_uring: {error}. It needs Linux 6.0, and the default rules \

@@ -68,8 +68,6 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Node {
     /// When it started.
     pub(crate) started_at: Instant,
-    /// Whether workers serve clients through `io_uring`.
-    pub(crate) uses_io_uring: AtomicBool,
     /// Names this run of the process: 40 hexadecimal digits.
     pub(crate) run_id: String,
     /// The settings, as `CONFIG` reads and changes them.
@@ -239,7 +237,6 @@ impl Node {
         let (gates, pubsub) = (Arc::new(Gates::new(threads)), Arc::new(PubSub::new(threads)));
         let node = Node {
             started_at: Instant::now(),
-            uses_io_uring: AtomicBool::new(false),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
             live: ArcSwap::from_pointee(Live::new(settings.clone())),
             config: Mutex::new(origin.config),

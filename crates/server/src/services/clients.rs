@@ -483,6 +483,8 @@ pub(crate) struct Clients {
     known_count: AtomicUsize,
     /// How many have been let in, but are not known yet.
     pub(crate) arriving: AtomicUsize,
+    /// Whether workers serve them through `io_uring`.
+    pub(crate) uses_io_uring: AtomicBool,
 }
 
 impl Clients {
