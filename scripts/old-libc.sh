@@ -11,7 +11,7 @@ if [ ! -e "$root/.complete" ]; then
         "$root/download" >&2
     for package in libc6 libc6-dev libgcc-s1; do dpkg-deb -x "$root/packages/${package}_"*.deb "$root"; done
     # Links that begin at / would lead to this machine's libraries.
-    find "$root/lib" "$root/usr" -type l -lname '/*' | while read -r link; do
+    find "$root"/lib* "$root/usr" -type l -lname '/*' | while read -r link; do
         ln -sfr "$root$(readlink "$link")" "$link"
     done
     touch "$root/.complete"
