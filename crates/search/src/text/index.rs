@@ -228,12 +228,12 @@ impl TextIndex {
             }
             *budget = budget.saturating_sub(postings.len() + 1);
             if postings.len() > 0 {
-                let (removed, freed) = postings.sweep(gone);
+                let (removed, change) = postings.sweep(gone);
                 if postings.len() == 0 {
                     vocabulary.remove(term);
                 }
                 self.records -= u64::from(removed);
-                self.postings_bytes -= freed;
+                self.postings_bytes = self.postings_bytes.wrapping_add_signed(change);
             }
             term += 1;
         }

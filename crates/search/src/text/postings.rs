@@ -121,8 +121,9 @@ impl Postings {
         added as isize - vec_bytes(&old.bytes) as isize
     }
 
-    /// Removes these documents. Tells how many postings went, and how many bytes.
-    pub(crate) fn sweep(&mut self, gone: &RoaringBitmap) -> (u32, usize) {
+    /// Removes these documents. Tells how many postings went, and how many bytes more there are: a block that loses
+    /// its first posting may grow, since the others are short if they are like the first.
+    pub(crate) fn sweep(&mut self, gone: &RoaringBitmap) -> (u32, isize) {
         let (len, bytes) = (self.len, self.heap_bytes());
         self.blocks.retain_mut(|block| {
             if gone.range_cardinality(block.first..=block.last) == 0 {
@@ -140,7 +141,7 @@ impl Postings {
         if self.blocks.len() < self.blocks.capacity() / 2 {
             self.blocks.shrink_to_fit();
         }
-        (len - self.len, bytes - self.heap_bytes())
+        (len - self.len, self.heap_bytes() as isize - bytes as isize)
     }
 
     /// Bytes behind it.
@@ -364,6 +365,17 @@ mod tests {
         assert!(postings.blocks[0].bytes.len() <= 2 * 128 + 2);
     }
 
+    #[test]
+    fn a_block_may_grow_when_it_is_swept() {
+        let mut postings = Postings::default();
+        for doc in 0..100 {
+            postings.insert(Posting { doc, frequency: 1, fields: 1 + u128::from(doc == 1) }, &[]);
+        }
+        postings.blocks[0].shrink();
+        let (removed, change) = postings.sweep(&RoaringBitmap::from([0]));
+        assert!(removed == 1 && change > 0, "{change}");
+    }
+
     proptest! {
         #[test]
         fn what_was_written_is_read(
@@ -392,11 +404,11 @@ mod tests {
                 prop_assert_eq!(reader.seek(target), want);
             }
 
-            let (removed, freed) = postings.sweep(&gone.iter().copied().collect());
+            let (removed, change) = postings.sweep(&gone.iter().copied().collect());
             let before = model.len();
             model.retain(|doc, _| !gone.contains(doc));
             prop_assert_eq!(removed as usize, before - model.len());
-            prop_assert_eq!(postings.heap_bytes() as isize, bytes - freed as isize);
+            prop_assert_eq!(postings.heap_bytes() as isize, bytes + change);
             prop_assert_eq!(all(&postings), model.into_values().collect::<Vec<_>>());
         }
     }
