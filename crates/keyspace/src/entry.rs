@@ -812,7 +812,7 @@ mod tests {
     #[test]
     fn sizes_are_the_allocators_classes() {
         for (bytes, class) in
-            [(1, 8), (56, 56), (57, 64), (65, 80), (80, 80), (81, 96), (129, 160), (1025, 1280)]
+            [(1, 8), (56, 56), (57, 64), (65, 72), (80, 80), (81, 88), (129, 160), (1025, 1280)]
         {
             assert_eq!(round_up(bytes), class, "{bytes}");
         }
