@@ -85,7 +85,7 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     cli("rebalance", first.address, "--cluster-threshold", 1, says=["Rebalancing across 3 nodes"])
     master, replica = bare(), bare()
     cli("add-node", master.address, first.address, says=["[OK] New node added correctly."])
-    eventually(lambda: len(master.call("CLUSTER NODES")) == 7, "it to know the others")
+    eventually(lambda: all(len(node.call("CLUSTER NODES")) == 7 for node in (master, *nodes)), "all to know each other")
     me = master.call("CLUSTER", "MYID")
     # A small share: every slot takes a turn of the tool.
     cli("rebalance", first.address, "--cluster-use-empty-masters", "--cluster-weight", f"{me}=0.03",
