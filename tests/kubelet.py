@@ -109,7 +109,7 @@ class Kubelet:
         volume.mkdir(parents=True, exist_ok=True)
         words = [word.replace("$(POD_NAME)", pod.name) for word in container["args"]]
         environment = {"PATH": self.path, "SLOTWARD_PROTECTED_MODE": "no", **self._environment(container, pod.name)}
-        pod.process = pod.machine.start(f"cd {volume}; exec {shlex.join(words)}", environment)
+        pod.process = pod.machine.start(shlex.join(["env", "-C", str(volume), *words]), environment)
         self._names()
 
     def is_ready(self, pod):
@@ -185,7 +185,7 @@ class Kubelet:
         coded = base64.b64encode(config.encode()).decode()
         status, out = self._run(machine, f"mkdir -p /etc/haproxy; echo {coded} | base64 -d > /etc/haproxy/haproxy.cfg")
         assert status == 0, out
-        machine.start(f"exec {shlex.join(pod['command'])}", {"PATH": self.path})
+        machine.start(shlex.join(pod["command"]), {"PATH": self.path})
         return machine.address
 
     def execute(self, name, line):
