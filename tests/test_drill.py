@@ -245,9 +245,14 @@ def test_a_plain_master_stops_without_losing_what_it_acknowledged(plain_group):
     assert info["slotward_last_failover_lost_exact"] == 1
 
 
-def test_what_a_stopping_master_executed_it_answered(plain_group):
-    """Clients that send many writes at once get the answer to each that took effect."""
+@pytest.mark.parametrize("disk", ["unused", "slow"])
+def test_what_a_stopping_master_executed_it_answered(plain_group, disk):
+    """Clients that send many writes at once get the answer to each that took effect, also if it waits for the disk."""
     old = plain_group.settled()
+    if disk == "slow":
+        old.client().execute_command("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
+        eventually(lambda: not old.info("persistence")["aof_rewrite_in_progress"], "the log's base")
+        old.client().execute_command("DEBUG", "AOF-FLUSH-SLEEP", 10_000)
     started, results = threading.Barrier(5), {}
 
     def pipeline(name):

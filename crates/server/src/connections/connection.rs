@@ -90,6 +90,7 @@ pub(crate) async fn serve(
         node.acl.certified(&live.settings, client.certificate_name.get().map(|name| &**name));
     let account = certified.or_else(|| node.acl.newcomer());
     let mut conn = Conn::new(client.clone(), account, waker);
+    conn.owed_count = worker.owed.clone();
     worker.local.borrow_mut().open(&conn.mailbox);
     drop(live);
     let mut input = Input::default();

@@ -128,7 +128,7 @@ async fn run(
 async fn finish_round(worker: &Worker) {
     const ROUNDS_MAX: usize = 16;
     for _ in 0..ROUNDS_MAX {
-        if worker.unwritten.get() == 0 {
+        if worker.unwritten.get() == 0 && worker.owed.is_zero() {
             return;
         }
         tokio::task::yield_now().await;

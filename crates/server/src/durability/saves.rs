@@ -305,7 +305,7 @@ pub(crate) async fn save_at_the_end(node: &Arc<Node>, wish: Wish) -> bool {
     }
     // What is answered from here on would not be in the file.
     node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
-    node.workers_caught_up().await;
+    node.replies_written().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let had_failed = node.saves.has_failed();
     match save_after_others(node).await {

@@ -248,11 +248,11 @@ impl Batch<'_> {
         self.scratch.effects.set_wanted(self.admission.live.data.notify);
         self.last = Ticks::now();
         let managed = word.is_managed() || self.admission.word.is_managed();
-        if self.admission.word != word && self.conn.reply_role.is_some() {
+        if self.admission.word != word && self.conn.owed.is_some() {
             if managed && !self.scratch.reply.is_empty() {
                 return Err(End::Dropped);
             }
-            self.conn.reply_role = None;
+            self.conn.owed = None;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use slotward_types::{Millis, ReplOffset, Slot};
 use crate::execution::blocking::Blocked;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer::OutputBuffer;
+use crate::execution::owed::{Owed, OwedCount};
 use crate::execution::script::{self, Running};
 use crate::execution::transaction::Transaction;
 use crate::execution::watched::{NAME_BYTES, WatchedKeys};
@@ -93,9 +94,11 @@ pub(crate) struct Conn {
     /// Whether it wants replies.
     pub(crate) replies: Replies,
     /// Replies that wait to be written tell of data: they may leave only in the role, epoch and lease
-    /// in which they were made, which this is. Others (`INFO`, errors, changes of the role itself)
+    /// in which they were made. Others (`INFO`, errors, changes of the role itself)
     /// always may.
-    pub(crate) reply_role: Option<RoleWord>,
+    pub(crate) owed: Option<Owed>,
+    /// Where it is counted meanwhile.
+    pub(crate) owed_count: OwedCount,
     /// It ends once its replies are written.
     pub(crate) closing: bool,
     /// It becomes something else once its replies are written.
@@ -178,11 +181,17 @@ impl Conn {
     /// The same, for a reply that is about one slot: the caller notes of how much of the log it tells.
     #[inline]
     pub(crate) fn guard_in_slot(&mut self, word: RoleWord) {
+        if self.owed.as_ref().is_none_or(|owed| owed.made_in != word) {
+            self.owe(word);
+        }
+    }
+
+    fn owe(&mut self, word: RoleWord) {
+        let before = self.owed.replace(self.owed_count.add(word));
         assert!(
-            self.reply_role.is_none_or(|made_in| made_in == word || !made_in.is_managed()),
+            before.is_none_or(|before| !before.made_in.is_managed()),
             "replies of two terms in one batch"
         );
-        self.reply_role = Some(word);
     }
 
     /// A connection as it begins.
@@ -201,7 +210,8 @@ impl Conn {
             transaction: None,
             watched: WatchedKeys::default(),
             replies: Replies::On,
-            reply_role: None,
+            owed: None,
+            owed_count: OwedCount::default(),
             closing: false,
             takeover: None,
             replica: None,

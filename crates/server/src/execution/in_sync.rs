@@ -11,7 +11,6 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_cluster::Member;
@@ -34,8 +33,6 @@ pub(crate) const NO_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
 /// Everything that there is in the log.
 const ALL: ReplOffset = ReplOffset(u64::MAX);
-/// How long a master that hands over waits for those who are to be answered yet.
-const LAST_WAIT: Duration = Duration::from_millis(100);
 
 /// Which replies wait for the in-sync set (`CLIENT WRITE-ACKS`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -127,17 +124,6 @@ impl InSync {
             self.ticks.fetch_add(1, Ordering::SeqCst);
             self.gates.open();
         }
-    }
-
-    /// Waits a moment for replies that wait themselves: nothing is executed any more.
-    pub(crate) async fn settled(&self) {
-        let all_answered = async {
-            while self.waiting.load(Ordering::SeqCst) > 0 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        // Those that are left are dropped with the lease.
-        drop(tokio::time::timeout(LAST_WAIT, all_answered).await);
     }
 }
 

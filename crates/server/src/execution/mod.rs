@@ -16,6 +16,7 @@ pub(crate) mod in_sync;
 pub(crate) mod locking;
 mod node_command;
 pub(crate) mod output_buffer;
+pub(crate) mod owed;
 pub(crate) mod parked;
 pub(crate) mod prepare;
 mod propagation;

@@ -14,6 +14,7 @@ use slotward_resp::{Protocol, Reply, Span};
 use slotward_types::{Slot, UnixMillis};
 use tokio::sync::mpsc;
 
+use crate::execution::owed::OwedCount;
 use crate::execution::prepare::Prepared;
 use crate::execution::script::Machines;
 use crate::execution::write_batch::Staged;
@@ -72,6 +73,8 @@ pub(crate) struct Worker {
     pub(crate) evictable: RefCell<eviction::Pool>,
     /// How many connections have replies that wait for the end of the round.
     pub(crate) unwritten: Cell<usize>,
+    /// How many have replies that tell of data.
+    pub(crate) owed: OwedCount,
     /// Interpreters of scripts.
     pub(crate) machines: Machines,
     /// Connections whose replies are held back.
@@ -164,6 +167,7 @@ impl Worker {
             evictable: RefCell::default(),
             pool: RefCell::default(),
             unwritten: Cell::default(),
+            owed: OwedCount::default(),
             resting: Cell::default(),
             stretches: Cell::default(),
             held: gates::Held::new(number),

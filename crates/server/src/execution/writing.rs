@@ -81,7 +81,9 @@ pub(crate) async fn write(
         // On the heap, so that connections that need not wait stay small.
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
-    let made_in = conn.reply_role.take();
+    // Kept until the replies are with the kernel.
+    let owed = conn.owed.take();
+    let made_in = owed.as_ref().map(|owed| owed.made_in);
     if replies.is_empty() {
         return Ok(());
     }

@@ -332,13 +332,24 @@ impl Node {
         self.send(worker, Job::Run(Box::new(boxed)));
     }
 
-    /// Returns when every worker has gone once through what it was doing: replies of commands that
-    /// were executed before have been written, as far as their sockets take them.
+    /// Returns when every worker has gone once through what it was doing.
     pub(crate) async fn workers_caught_up(&self) {
+        self.on_each_worker(|_| async {}).await;
+    }
+
+    /// Returns when the commands on data that were executed have been answered, as far as the sockets take the
+    /// replies. Those that wait for the disk or for replicas get a moment. The caller holds such commands.
+    pub(crate) async fn replies_written(&self) {
+        self.on_each_worker(|worker| async move { worker.owed.settled().await }).await;
+    }
+
+    /// Runs a task on each worker, and waits for all of them.
+    async fn on_each_worker<F: Future<Output = ()> + 'static>(&self, task: fn(Rc<Worker>) -> F) {
         let reached = (0..self.worker_count()).map(|worker| {
             let (sender, receiver) = tokio::sync::oneshot::channel();
-            // Nobody listens any more only when the node ends.
-            self.spawn_on(worker, move |_| async move {
+            self.spawn_on(worker, move |worker| async move {
+                task(worker).await;
+                // Nobody listens any more only when the node ends.
                 let _ended = sender.send(());
             });
             receiver

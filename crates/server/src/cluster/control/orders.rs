@@ -224,8 +224,8 @@ impl DataPlaneControl {
         node.pause.hold(Paused::Everything, until);
         node.moves.step_down().await;
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
-        node.workers_caught_up().await;
-        node.in_sync.settled().await;
+        // Those that are left are dropped with the lease.
+        node.replies_written().await;
         let word = node.role.load();
         if word.is_master() {
             node.role.end_lease();
