@@ -440,7 +440,7 @@ fn legacy_range(keys: &[Keys]) -> Option<Span> {
     }))
 }
 
-/// Where the first argument called member or field stands, if the first of these stands at `at`.
+/// Where the first argument called member, field or item stands, if the first of these stands at `at`.
 fn first_member(args: &[Arg], at: &mut u16) -> Option<u16> {
     for arg in args.iter().filter(|arg| !arg.optional) {
         if arg.kind == ArgKind::Block {
@@ -452,7 +452,7 @@ fn first_member(args: &[Arg], at: &mut u16) -> Option<u16> {
         if arg.token.is_some() || arg.kind == ArgKind::OneOf {
             return None;
         }
-        if matches!(arg.name, "member" | "field") {
+        if matches!(arg.name, "member" | "field" | "item") {
             return Some(*at);
         }
         *at += 1;

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use slotward_sketch::Sketch;
 use slotward_types::{Slot, UnixMillis, slot_of};
 
 use crate::access::{AccessRule, RuleCell};
@@ -16,7 +17,7 @@ use crate::lock::{LockByte, Queues, SlotGuard};
 use crate::series_index::SeriesIndex;
 use crate::slots::Slots;
 use crate::snapshot::Snapshots;
-use crate::table::Table;
+use crate::table::{Table, prefetch};
 use crate::value::{Value, ValueRef};
 use crate::watch::{Watch, Watches};
 
@@ -117,7 +118,7 @@ impl Keyspace {
     }
 
     /// Asks the processor to fetch these members of the collection at the key, if it is a large hash,
-    /// set or sorted set. Useful when the entry is in the cache. Does nothing when the slot is held.
+    /// set, sorted set or Bloom filter. Useful when the entry is in the cache. Does nothing when the slot is held.
     #[allow(unsafe_code)]
     pub fn prefetch_members(&self, db: DbIndex, key: &Key<'_>, members: &[&[u8]]) {
         if !self.lock_byte(key.slot).try_take() {
@@ -130,6 +131,9 @@ impl Keyspace {
                 Some(ValueRef::Hash(hash)) => hash.prefetch(members),
                 Some(ValueRef::Set(set)) => set.prefetch(members),
                 Some(ValueRef::ZSet(zset)) => zset.prefetch(members),
+                Some(ValueRef::Sketch(Sketch::Bloom(filter))) => {
+                    filter.bytes_of(members, |byte| prefetch(byte));
+                }
                 _ => {}
             }
         }

@@ -53,7 +53,12 @@ impl Bits {
 
     #[inline]
     pub(crate) fn get(&self, at: usize) -> u8 {
-        self.pages[at >> PAGE_SHIFT][at % PAGE_BYTES]
+        *self.byte(at)
+    }
+
+    #[inline]
+    pub(crate) fn byte(&self, at: usize) -> &u8 {
+        &self.pages[at >> PAGE_SHIFT][at % PAGE_BYTES]
     }
 
     #[inline]

@@ -108,33 +108,32 @@ impl Layer {
         Some(layer)
     }
 
-    /// Where the bit is that the item's hash number `index` stands for.
+    /// Where the item's bits are: a byte and a mask for each.
     #[inline]
-    fn place(&self, hash: ItemHash, index: u32) -> (usize, u8) {
-        let sum = hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step));
-        let bit = match self.bits_log2 {
-            0 => sum % self.bits,
-            log2 => sum & ((1 << log2) - 1),
-        };
-        ((bit / 8) as usize, 1 << (bit % 8))
+    fn places(&self, hash: ItemHash) -> impl Iterator<Item = (usize, u8)> + use<> {
+        let bits = if self.bits_log2 == 0 { self.bits } else { 1 << self.bits_log2 };
+        // One division for all. A quotient that is made with it may be too small by one.
+        let inverse = u128::from(u64::MAX / bits);
+        (0..self.hashes).map(move |index| {
+            let sum = hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step));
+            let rest = sum - ((u128::from(sum) * inverse) >> 64) as u64 * bits;
+            let bit = rest.min(rest.wrapping_sub(bits));
+            ((bit / 8) as usize, 1 << (bit % 8))
+        })
     }
 
     fn contains(&self, hash: ItemHash) -> bool {
-        (0..self.hashes).all(|index| {
-            let (byte, mask) = self.place(hash, index);
-            self.data.get(byte) & mask != 0
-        })
+        self.places(hash).all(|(byte, mask)| self.data.get(byte) & mask != 0)
     }
 
     /// Sets the item's bits. Whether one of them was not set.
     fn add(&mut self, hash: ItemHash) -> bool {
         const AT_ONCE: usize = 16;
-        let mut is_new = false;
-        for first in (0..self.hashes).step_by(AT_ONCE) {
+        let (mut is_new, mut places) = (false, self.places(hash));
+        for _ in (0..self.hashes).step_by(AT_ONCE) {
             // All are read before one decides anything, so that their memory is fetched together.
             let (mut missing, mut count) = ([(0, 0); AT_ONCE], 0);
-            for index in first..self.hashes.min(first + AT_ONCE as u32) {
-                let (byte, mask) = self.place(hash, index);
+            for (byte, mask) in places.by_ref().take(AT_ONCE) {
                 missing[count] = (byte, mask);
                 count += usize::from(self.data.get(byte) & mask == 0);
             }
@@ -179,6 +178,20 @@ impl Bloom {
         } else {
             let start = murmur32(item, 0x9747_b28c);
             ItemHash { start: start.into(), step: murmur32(item, start).into() }
+        }
+    }
+
+    /// Names the bytes of the last layer that these items have their bits in, so that they can be fetched ahead.
+    /// Names none of a small layer, which stays in the processor's cache.
+    pub fn bytes_of(&self, items: &[&[u8]], mut each: impl FnMut(&u8)) {
+        const SMALL_BYTES: usize = 128 << 10;
+        const BYTES_OF_ITEM: usize = 16;
+        let Some(last) = self.layers.last().filter(|last| last.data.len() > SMALL_BYTES) else {
+            return;
+        };
+        for item in items {
+            let places = last.places(self.hash(item)).take(BYTES_OF_ITEM);
+            places.for_each(|(byte, _)| each(last.data.byte(byte)));
         }
     }
 
