@@ -37,7 +37,7 @@ def _span(w):
 
 
 def _value(w):
-    return w.one(["x", "", "nan", "inf"]) if w.chance(0.01) else w.one(VALUES)
+    return w.one(["x", "", "inf"]) if w.chance(0.01) else w.one(VALUES)
 
 
 def _options(w, *options):
@@ -161,10 +161,13 @@ COMMANDS = {"series-write": write, "series-rules": rules, "series-read": read}
 
 
 def comparable(command, reply):
-    """The reply without what may differ: how much memory a series takes."""
+    """The reply without what may differ: how much memory a series takes. Redis 7 does not name the usual policy."""
     if command[0] == "TS.INFO" and not isinstance(reply, Error):
         flat = [word for pair in reply[1] for word in pair] if isinstance(reply, Tagged) else reply
-        return [(name, value) for name, value in zip(flat[::2], flat[1::2]) if bytes(name) != b"memoryUsage"]
+        facts = {bytes(name): value for name, value in zip(flat[::2], flat[1::2]) if bytes(name) != b"memoryUsage"}
+        policy = facts[b"duplicatePolicy"]
+        facts[b"duplicatePolicy"] = bytes(policy) if isinstance(policy, bytes) else b"block"
+        return list(facts.items())
     return reply
 
 

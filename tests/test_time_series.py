@@ -10,6 +10,7 @@ from test_slot_moves import has_ended, move
 from test_vector import follow, same
 
 from harness import eventually
+from resp import Connection
 
 PAIRS = [(f"s{number}", f"s{number}:sum") for number in range(20)]
 
@@ -124,6 +125,35 @@ def test_users_see_only_what_they_may_read(start_node):
     for command in (["TS.QUERYINDEX", "l=v"], ["TS.MGET", "FILTER", "l=v"], ["TS.MRANGE", "-", "+", "FILTER", "l=v"]):
         with pytest.raises(redis.exceptions.NoPermissionError):
             ann.execute_command(*command)
+    assert ann.execute_command("TS.QUERYLABELS", "VALUES", "of") == ["a1"]
+
+
+def test_a_reader_waits_for_enough_samples_and_takes_fewer_in_the_end(start_node):
+    node = start_node()
+    node.call("TS.ADD", "t", 1, 1)
+    reader = Connection(node.port)
+
+    def wait_for(*words):
+        reader.send_all([["TS.READ", "t", *words]])
+        eventually(lambda: node.info("clients")["blocked_clients"] == 1, "the reader to wait")
+
+    def samples():
+        return [(time, float(value)) for time, value in reader.read()]
+
+    wait_for("$", "BLOCK", 0, 2)
+    node.call("TS.ADD", "t", 2, 20)
+    node.call("TS.ADD", "t", 3, 30)
+    assert samples() == [(2, 20), (3, 30)]
+    wait_for("+", "BLOCK", 0, 5)
+    node.call("TS.ADD", "t", 4, 40)
+    (waiting,) = [client["id"] for client in node.client().client_list() if "b" in client["flags"]]
+    node.call("CLIENT", "UNBLOCK", waiting, "TIMEOUT")
+    assert samples() == [(3, 30), (4, 40)]
+    assert node.call("TS.READ", "t", 4, "BLOCK", 1, 2) == [[4, "40"]]
+    wait_for("$", "BLOCK", 0, 1)
+    node.call("DEL", "t")
+    assert samples() == []
+    assert reader.call("TS.READ", "absent", 0, "BLOCK", 1, 1) == []
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
@@ -161,6 +191,10 @@ def test_every_node_answers_for_the_cluster(cluster):
             (key, number, number) for number, key in enumerate(keys)]
         (odd,) = node.call("TS.MRANGE", "-", "+", "FILTER", "half=1", "GROUPBY", "half", "REDUCE", "count")
         assert odd[0] == "half=1" and len(odd[2]) == 100
+        assert node.call("TS.QUERYLABELS", "LABELS") == ["half", "kind"]
+        assert node.call("TS.QUERYLABELS", "VALUES", "half", "FILTER", "kind=raw") == ["0", "1"]
+        early = node.call("TS.MRANGE", 0, 3, "AGGREGATION", "max,count", 10, "EXCLUDEEMPTY", "FILTER", "half=1")
+        assert early == [[keys[number], [], [[0, str(number), "1"]]] for number in (1, 3)]
     with pytest.raises(redis.ResponseError, match="whole cluster"):
         cluster.nodes[0].call("EVAL", "return redis.call('TS.QUERYINDEX', 'kind=raw')", 0)
     # While slots move, nothing is told twice and nothing is missed.

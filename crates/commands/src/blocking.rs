@@ -5,7 +5,7 @@
 //! client can wait, the server takes that reply back, and runs the same handler again, with the same
 //! arguments, as soon as one of the keys holds what is wanted; in the order in which clients came,
 //! under the lock of the slot in which the key changed, before anybody else sees it. If the time
-//! runs out first, the client gets a null array.
+//! runs out first, the client gets a null array, or [what there is](WaitFor::takes_less).
 //!
 //! When the handler runs again, only slots of keys that may be ready are held, and those of keys
 //! that it does not wait for ([`Call::is_held`] tells). What it changes, it propagates in the form
@@ -33,13 +33,15 @@ pub struct WaitFor {
     /// What to run then instead of the command as it came (`XREAD` from the end that the stream had
     /// when it was said). Its keys stand at the same places.
     pub again: Option<OwnedArgs>,
+    /// When the time runs out or the key goes, the client gets the reply that the handler has written last.
+    pub takes_less: bool,
 }
 
 impl Call<'_> {
     /// The call found nothing: it is to be repeated when a key holds a value of this kind.
     pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, until: Option<UnixMillis>) {
         let wanted = Wanted::of(kind);
-        self.effects.wait_for(WaitFor { keys, wanted, until, again: None });
+        self.effects.wait_for(WaitFor { keys, wanted, until, again: None, takes_less: false });
     }
 
     /// Whether the key may be used: always, unless this is a repetition for a client that waits for

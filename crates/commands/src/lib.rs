@@ -125,6 +125,8 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         json::scalar::COMMANDS,
         series::write::COMMANDS,
         series::read::COMMANDS,
+        series::several::COMMANDS,
+        series::follow::COMMANDS,
         series::rules::COMMANDS,
         suggest::COMMANDS,
     ]

@@ -6,12 +6,14 @@
 //!
 //! Replies and errors are those of Redis's module, of which some have no `ERR` in front.
 
+pub(crate) mod follow;
 mod options;
 mod range;
 pub(crate) mod read;
 mod reply;
 pub(crate) mod rules;
 pub(crate) mod search;
+pub(crate) mod several;
 pub(crate) mod ties;
 pub(crate) mod write;
 
@@ -61,8 +63,11 @@ fn sample_time(text: &[u8], now: UnixMillis) -> Result<u64, CmdError> {
         .map_err(|_| CmdError::text("ERR TSDB: invalid timestamp, must be a nonnegative integer"))
 }
 
-/// The value of a sample as a client gives it: a number as JSON writes it.
+/// The value of a sample as a client gives it: a number as JSON writes it, or `NaN`.
 fn sample_value(text: &[u8]) -> Option<f64> {
+    if matches!(text, [b'+' | b'-', rest @ ..] | rest if rest.eq_ignore_ascii_case(b"nan")) {
+        return Some(f64::NAN);
+    }
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     let whole = digits(unsigned);

@@ -26,10 +26,14 @@ pub enum Aggregator {
     VarS,
     /// The average over time, as if values changed evenly between two samples.
     Twa,
+    /// How many values are no numbers. The others pass over these.
+    CountNan,
+    /// How many values there are, numbers or not.
+    CountAll,
 }
 
 impl Aggregator {
-    const ALL: [(Aggregator, &'static str, &'static str); 13] = [
+    const ALL: [(Aggregator, &'static str, &'static str); 15] = [
         (Aggregator::Min, "min", "MIN"),
         (Aggregator::Max, "max", "MAX"),
         (Aggregator::Sum, "sum", "SUM"),
@@ -43,6 +47,8 @@ impl Aggregator {
         (Aggregator::VarP, "var.p", "VAR.P"),
         (Aggregator::VarS, "var.s", "VAR.S"),
         (Aggregator::Twa, "twa", "TWA"),
+        (Aggregator::CountNan, "countnan", "COUNTNAN"),
+        (Aggregator::CountAll, "countall", "COUNTALL"),
     ];
 
     /// The aggregator of this name, in any case.
@@ -64,6 +70,22 @@ impl Aggregator {
     /// Its name in upper case.
     pub fn upper_name(self) -> &'static str {
         Aggregator::ALL[self as usize - 1].2
+    }
+
+    /// Whether it looks at this value. For it, a bucket with others only is empty.
+    #[inline]
+    pub(crate) fn takes(self, value: f64) -> bool {
+        self == Aggregator::CountAll || value.is_nan() == (self == Aggregator::CountNan)
+    }
+
+    /// The value of an empty bucket, where its neighbours do not count.
+    pub(crate) fn of_nothing(self) -> f64 {
+        match self {
+            Aggregator::Sum | Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => {
+                0.0
+            }
+            _ => f64::NAN,
+        }
     }
 
     /// Whether values of several series at one time can be reduced by it.
@@ -123,7 +145,8 @@ impl Aggregation {
             Aggregator::Min | Aggregator::Max | Aggregator::Range => {
                 State::Extremes { max: f64::MIN, min: f64::MAX }
             }
-            Aggregator::Sum | Aggregator::Count | Aggregator::Last => State::Total(0.0),
+            Aggregator::Sum | Aggregator::Last => State::Total(0.0),
+            Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => State::Total(0.0),
             Aggregator::First => State::First { value: 0.0, is_open: true },
             Aggregator::Avg => State::Mean { sum: 0.0, count: 0.0, has_overflowed: false },
             Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
@@ -139,7 +162,7 @@ impl Aggregation {
         self.aggregator
     }
 
-    /// Takes a sample.
+    /// Takes a sample that its aggregator looks at.
     #[inline(always)]
     pub fn add(&mut self, sample: Sample) {
         let value = sample.value;
@@ -155,8 +178,8 @@ impl Aggregation {
             }
             State::Total(total) => match self.aggregator {
                 Aggregator::Sum => *total += value,
-                Aggregator::Count => *total += 1.0,
-                _ => *total = value,
+                Aggregator::Last => *total = value,
+                _ => *total += 1.0,
             },
             State::First { value: first, is_open } => {
                 if std::mem::take(is_open) {
@@ -186,6 +209,24 @@ impl Aggregation {
             }
             State::Weighted(weighted) => weighted.add(sample),
         }
+    }
+
+    /// Takes those of these samples that its aggregator looks at.
+    pub(crate) fn add_all(&mut self, samples: &[Sample]) {
+        if let State::Mean { sum, count, has_overflowed: false } = &mut self.state {
+            let add = |(sum, size), one: &Sample| (sum + one.value, size + one.value.abs());
+            let (total, size) = samples.iter().fold((*sum, sum.abs()), add);
+            // Then no sum on the way was near an overflow, and all are numbers.
+            if size < f64::MAX / 2.0 {
+                (*sum, *count) = (total, *count + samples.len() as f64);
+                return;
+            }
+        }
+        // A copy stays in registers.
+        let mut copy = *self;
+        let taken = samples.iter().filter(|sample| self.aggregator.takes(sample.value));
+        taken.for_each(|sample| copy.add(*sample));
+        *self = copy;
     }
 
     /// The value of what it has taken, if that has one.

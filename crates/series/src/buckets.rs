@@ -70,11 +70,21 @@ enum GapValue {
     Between(Sample, Sample),
 }
 
+/// Where samples come from.
+pub(crate) trait Source: Iterator<Item = Sample> {
+    /// Some of the next samples, as far as they ascend, lie before this time and are at hand together.
+    fn take_before(&mut self, _end: u64) -> &[Sample] {
+        &[]
+    }
+}
+
+impl<I: Iterator<Item = Sample>, F: FnMut(&Sample) -> bool> Source for std::iter::Filter<I, F> {}
+
 /// The samples of a series in buckets.
 pub(crate) struct Bucketed<'a, I> {
     series: &'a Series,
     query: &'a Query,
-    buckets: &'a Buckets,
+    buckets: Buckets,
     samples: I,
     aggregation: Aggregation,
     /// When the bucket that is being filled begins and ends.
@@ -85,13 +95,8 @@ pub(crate) struct Bucketed<'a, I> {
     has_begun: bool,
 }
 
-impl<'a, I: Iterator<Item = Sample>> Bucketed<'a, I> {
-    pub(crate) fn new(
-        series: &'a Series,
-        query: &'a Query,
-        buckets: &'a Buckets,
-        samples: I,
-    ) -> Self {
+impl<'a, I: Source> Bucketed<'a, I> {
+    pub(crate) fn new(series: &'a Series, query: &'a Query, buckets: Buckets, samples: I) -> Self {
         // Whatever the order in which samples come, the first is the oldest.
         let aggregator = match buckets.aggregator {
             Aggregator::First if query.reverse => Aggregator::Last,
@@ -225,9 +230,8 @@ impl<'a, I: Iterator<Item = Sample>> Bucketed<'a, I> {
             GapValue::Between(self.series.before(time)?, self.series.since(time)?)
         } else {
             GapValue::Same(match self.buckets.aggregator {
-                Aggregator::Sum | Aggregator::Count => 0.0,
                 Aggregator::Last => self.older,
-                _ => f64::NAN,
+                other => other.of_nothing(),
             })
         };
         let between =
@@ -265,7 +269,7 @@ fn one_less(time: u64, duration: u64) -> u64 {
     no_less_than_zero(time.wrapping_sub(duration))
 }
 
-impl<I: Iterator<Item = Sample>> Iterator for Bucketed<'_, I> {
+impl<I: Source> Iterator for Bucketed<'_, I> {
     type Item = Sample;
 
     fn next(&mut self) -> Option<Sample> {
@@ -290,6 +294,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Bucketed<'_, I> {
                 return None;
             };
             match self.bucket {
+                _ if !self.buckets.aggregator.takes(sample.value) => {}
                 None => {
                     self.begin(sample);
                     if let Some(sample) = self.next_of_gap() {
@@ -303,6 +308,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Bucketed<'_, I> {
                         return Some(self.next_bucket((start, end), sample));
                     }
                     self.aggregation.add(sample);
+                    self.aggregation.add_all(self.samples.take_before(end));
                 }
             }
         }

@@ -164,9 +164,8 @@ fn read_rule<R: ReadParts>(version: u64, input: &mut R) -> Result<Rule, R::Error
     let align = if version < WITH_ALIGNMENT { 0 } else { input.number()? };
     let aggregator = Aggregator::from_code(input.number()?).ok_or(DAMAGED)?;
     let bucket = Some(input.number()?).filter(|start| *start != NO_BUCKET);
-    if version >= WITH_VALIDITY {
-        let _is_valid = input.number()?;
-    }
+    let has_samples = version < WITH_VALIDITY || input.number()? != 0;
+    let bucket = bucket.filter(|_| has_samples);
     let aggregation = read_aggregation(version, aggregator, input)?;
     Ok(Rule { dest, duration, align, aggregation, bucket })
 }

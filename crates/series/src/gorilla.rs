@@ -394,6 +394,13 @@ impl Reader<'_> {
     #[inline(always)]
     fn read(&mut self) -> Sample {
         let head = self.peek(self.at);
+        // Most are as far from the last one as that was, and in its window: then these 64 bits have all.
+        if head & 0b111 == 0b010 && (1..=61).contains(&self.length) {
+            self.time = self.time.wrapping_add(self.delta as u64);
+            self.value ^= (head >> 3 & u64::MAX >> (64 - self.length)) << self.trailing;
+            self.at += 3 + self.length as usize;
+            return Sample { time: self.time, value: f64::from_bits(self.value) };
+        }
         let head = if head & 1 == 0 {
             self.at += 1;
             head >> 1
@@ -410,10 +417,10 @@ impl Reader<'_> {
     #[inline]
     fn peek(&self, at: usize) -> u64 {
         let (word, shift) = (at / 64, at % 64);
-        let low = self.words.get(word).map_or(0, |bits| bits >> shift);
-        // In two steps, since there is no shift by 64.
-        let high = self.words.get(word + 1).map_or(0, |bits| (bits << 1) << (63 - shift));
-        low | high
+        match self.words.get(word..word + 2) {
+            Some(&[low, high]) => ((u128::from(high) << 64 | u128::from(low)) >> shift) as u64,
+            _ => self.words.get(word).map_or(0, |bits| bits >> shift),
+        }
     }
 
     #[inline(always)]

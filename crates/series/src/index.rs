@@ -78,7 +78,11 @@ impl LabelIndex {
     }
 
     /// The keys of the series that fit all matchers, ascending. One of these is positive, or nothing fits.
+    /// Without matchers all fit.
     pub fn find(&self, matchers: &[Matcher]) -> Vec<Arc<[u8]>> {
+        if matchers.is_empty() {
+            return self.numbers.keys().cloned().collect();
+        }
         let (positive, others): (Vec<_>, Vec<_>) = matchers.iter().partition(|m| m.is_positive());
         let mut wanted: Vec<RoaringBitmap> =
             positive.into_iter().map(|matcher| self.named_by(matcher)).collect();

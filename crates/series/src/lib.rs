@@ -18,6 +18,7 @@ mod merge;
 mod plain;
 mod policy;
 mod query;
+mod rows;
 mod rule;
 mod series;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use matcher::Matcher;
 pub use merge::{Merged, merge};
 pub use policy::{Blocked, Policy};
 pub use query::{Query, Samples};
+pub use rows::Rows;
 pub use rule::Rule;
 pub use series::{
     CHUNK_BYTES_DEFAULT, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Handed, Ignore, InvalidSeries, Label,

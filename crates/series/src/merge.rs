@@ -35,7 +35,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Merged<I> {
 
     fn next(&mut self) -> Option<Sample> {
         let Reverse((time, ..)) = *self.next.peek()?;
-        let mut value = None;
+        let mut value = (self.aggregation.aggregator() == Aggregator::CountNan).then_some(0.0);
         while let Some(Reverse((next, source, bits))) = self.next.peek().copied()
             && next == time
         {
@@ -43,7 +43,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Merged<I> {
             self.advance(source);
             // An empty bucket of one series says nothing about the others.
             let sample = Sample { time, value: f64::from_bits(bits) };
-            if !sample.value.is_nan() {
+            if self.aggregation.aggregator().takes(sample.value) {
                 self.aggregation.add(sample);
                 value = self.aggregation.value();
             }

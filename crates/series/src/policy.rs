@@ -47,9 +47,10 @@ impl Policy {
     }
 
     /// The value that counts, or `None` if the new one is refused. A value that is no number gives way to
-    /// one that is.
+    /// one that is, unless the two would have to be compared or added.
     pub(crate) fn choose(self, old: f64, new: f64) -> Option<f64> {
-        if self == Policy::Block {
+        let computes = matches!(self, Policy::Min | Policy::Max | Policy::Sum);
+        if self == Policy::Block || computes && old.is_nan() != new.is_nan() {
             return None;
         }
         if old.is_nan() || new.is_nan() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::Sample;
-use crate::buckets::{Bucketed, Buckets};
+use crate::buckets::{Bucketed, Buckets, Source};
 use crate::chunk::{Chunk, ChunkReader};
 use crate::series::Series;
 
@@ -40,13 +40,23 @@ impl Query {
         series: &'a Series,
         latest: Option<Sample>,
     ) -> Box<dyn Iterator<Item = Sample> + 'a> {
+        self.run_in(self.buckets, series, latest)
+    }
+
+    /// The same with other buckets.
+    pub(crate) fn run_in<'a>(
+        &'a self,
+        buckets: Option<Buckets>,
+        series: &'a Series,
+        latest: Option<Sample>,
+    ) -> Box<dyn Iterator<Item = Sample> + 'a> {
         let samples = series.samples(self.from, self.to, self.reverse);
         let (from, to) = (series.oldest_valid().max(self.from), self.to);
         // What has been handed on already is not seen twice.
         let is_new = self.to > series.newest().time;
         let latest = latest.filter(|sample| is_new && (from..=to).contains(&sample.time));
         let is_filtered = latest.is_some() || self.times.is_some() || self.values.is_some();
-        match (&self.buckets, is_filtered) {
+        match (buckets, is_filtered) {
             (None, false) => Box::new(samples),
             (Some(buckets), false) => Box::new(Bucketed::new(series, self, buckets, samples)),
             (None, true) => Box::new(self.filtered(samples, latest)),
@@ -57,11 +67,7 @@ impl Query {
         }
     }
 
-    fn filtered<'a>(
-        &'a self,
-        samples: Samples<'a>,
-        latest: Option<Sample>,
-    ) -> impl Iterator<Item = Sample> + 'a {
+    fn filtered<'a>(&'a self, samples: Samples<'a>, latest: Option<Sample>) -> impl Source + 'a {
         let (before, after) = if self.reverse { (latest, None) } else { (None, latest) };
         before.into_iter().chain(samples).chain(after).filter(|sample| {
             let is_time = |times: &Vec<u64>| times.binary_search(&sample.time).is_ok();
@@ -158,20 +164,33 @@ impl Iterator for Samples<'_> {
     }
 }
 
+impl Source for Samples<'_> {
+    #[inline]
+    fn take_before(&mut self, end: u64) -> &[Sample] {
+        let rest = if self.reverse { &[] } else { &self.batch[self.at..] };
+        let count = match rest.last() {
+            Some(last) if last.time < end => rest.len(),
+            _ => rest.iter().take_while(|sample| sample.time < end).count(),
+        };
+        self.at += count;
+        &rest[..count]
+    }
+}
+
 impl Series {
     /// The samples between two times that are not beyond the retention.
     pub fn samples(&self, from: u64, to: u64, reverse: bool) -> Samples<'_> {
         Samples::new(self, from.max(self.oldest_valid()), to, reverse)
     }
 
-    /// The newest sample before a time.
+    /// The newest number before a time.
     pub(crate) fn before(&self, time: u64) -> Option<Sample> {
-        self.samples(0, time.checked_sub(1)?, true).next()
+        self.samples(0, time.checked_sub(1)?, true).find(|sample| !sample.value.is_nan())
     }
 
-    /// The oldest sample from a time on.
+    /// The oldest number from a time on.
     pub(crate) fn since(&self, time: u64) -> Option<Sample> {
-        self.samples(time, u64::MAX, false).next()
+        self.samples(time, u64::MAX, false).find(|sample| !sample.value.is_nan())
     }
 }
 

@@ -16,7 +16,7 @@ pub struct Rule {
     pub align: u64,
     /// What the bucket that is being filled has taken.
     pub aggregation: Aggregation,
-    /// When that bucket begins, if there has been a sample since the rule was made.
+    /// When that bucket begins, if it has a sample.
     pub bucket: Option<u64>,
 }
 
@@ -35,6 +35,9 @@ impl Rule {
 
     /// Takes a sample that is newer than all before. Returns the bucket that it ends.
     pub(crate) fn take(&mut self, sample: Sample) -> Option<Sample> {
+        if !self.aggregation.aggregator().takes(sample.value) {
+            return self.pass(sample.time);
+        }
         let start = bucket_start(sample.time, self.duration, self.align);
         let end = start.wrapping_add(self.duration);
         let start = no_less_than_zero(start);
@@ -58,6 +61,17 @@ impl Rule {
             self.bucket = Some(start);
         }
         self.aggregation.add(sample);
+        ended
+    }
+
+    /// The same for a sample that the aggregator does not look at: it begins no bucket.
+    fn pass(&mut self, time: u64) -> Option<Sample> {
+        if !self.ends_with(time) {
+            return None;
+        }
+        let ended = self.latest();
+        self.aggregation.reset();
+        self.bucket = None;
         ended
     }
 
@@ -85,7 +99,8 @@ impl Rule {
             series.before(from).into_iter().for_each(|sample| weighted.set_previous(sample));
         }
         let mut is_empty = true;
-        for sample in series.samples(from, to, false) {
+        let aggregator = aggregation.aggregator();
+        for sample in series.samples(from, to, false).filter(|one| aggregator.takes(one.value)) {
             aggregation.add(sample);
             is_empty = false;
         }

@@ -336,7 +336,7 @@ impl Series {
     pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<Handed>, Blocked> {
         if !self.is_new(sample.time) {
             self.upsert(sample, policy)?;
-            return Ok(self.revise_for(sample.time));
+            return Ok(self.revise_for(sample));
         }
         self.append(sample);
         let handed = self.rules.iter_mut().filter_map(|rule| {
@@ -402,18 +402,23 @@ impl Series {
 
     /// A late sample has changed the bucket of this time: in the rules that still fill it, or in what they
     /// have handed on.
-    fn revise_for(&mut self, time: u64) -> Vec<Handed> {
+    fn revise_for(&mut self, Sample { time, value: late }: Sample) -> Vec<Handed> {
         let mut rules = std::mem::take(&mut self.rules);
         let mut handed = Vec::new();
         for rule in &mut rules {
             let (start, end) = rule.bucket_of(self.newest.time);
             if time >= start {
-                rule.aggregation = rule.aggregate(self, start, end).0;
+                let (aggregation, is_empty) = rule.aggregate(self, start, end);
+                rule.aggregation = aggregation;
+                // The newest sample has begun no bucket.
+                if !aggregation.aggregator().takes(self.newest.value) {
+                    rule.bucket = (!is_empty).then_some(start);
+                }
                 continue;
             }
             let (start, end) = rule.bucket_of(time);
-            let sample =
-                Sample { time: start, value: value_of(rule, self, start, end).unwrap_or(0.0) };
+            let value = value_of(rule, self, start, end).or((!late.is_nan()).then_some(0.0));
+            let Some(sample) = value.map(|value| Sample { time: start, value }) else { continue };
             handed.push(Handed { dest: rule.dest.clone(), sample, is_late: true });
         }
         self.rules = rules;

@@ -34,6 +34,8 @@ pub(super) const AGGREGATOR: Arg = Arg::one_of(
         Arg::word("var.p", "VAR.P"),
         Arg::word("var.s", "VAR.S"),
         Arg::word("twa", "TWA"),
+        Arg::word("countnan", "COUNTNAN"),
+        Arg::word("countall", "COUNTALL"),
     ],
 );
 pub(super) const AGGREGATION: Arg = Arg::block(
@@ -52,6 +54,8 @@ pub(super) const AGGREGATION: Arg = Arg::block(
 #[derive(Debug, Clone)]
 pub(super) struct Range {
     pub(super) query: Query,
+    /// What becomes of the samples of a bucket. The query has the first of these.
+    pub(super) aggregators: Vec<Aggregator>,
     /// At most so many are replied.
     pub(super) count: usize,
     /// Whether the bucket that is being filled is to be seen.
@@ -86,11 +90,12 @@ impl Range {
         let from = from + 2;
         let latest = position(argv, from, "LATEST").is_some();
         let count = count(argv, from)?;
-        query.buckets = buckets(argv, from, name)?;
+        let (aggregators, buckets) = buckets(argv, from, name)?.unzip();
+        query.buckets = buckets;
         align(argv, from, times, &mut query, name)?;
         query.values = values(argv, from)?;
         query.times = timestamps(argv, from)?;
-        Ok(Range { query, count, latest })
+        Ok(Range { query, aggregators: aggregators.unwrap_or_default(), count, latest })
     }
 }
 
@@ -107,26 +112,50 @@ fn count(argv: Args<'_>, from: usize) -> Result<usize, CmdError> {
     count.ok_or(CmdError::text("ERR TSDB: Invalid COUNT value"))
 }
 
-/// An aggregator and how long its buckets last, which stand at an index.
-pub(super) fn aggregator(argv: Args<'_>, at: usize) -> Result<(Aggregator, u64), CmdError> {
+/// Aggregators with commas between them: one at least.
+pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
+    const MOST: usize = 16;
+    let mut aggregators = Vec::new();
+    for name in list.split(|byte| *byte == b',') {
+        let wrong = match Aggregator::from_name(name) {
+            Some(_) if aggregators.len() == MOST => "ERR TSDB: Too many aggregation types",
+            Some(aggregator) => {
+                aggregators.push(aggregator);
+                continue;
+            }
+            None if name.is_empty() && !list.is_empty() => {
+                "ERR TSDB: Empty aggregation type in list"
+            }
+            None => "ERR TSDB: Unknown aggregation type",
+        };
+        return Err(CmdError::text(wrong));
+    }
+    Ok(aggregators)
+}
+
+/// Aggregators and how long their buckets last, which stand at an index.
+pub(super) fn aggregation(argv: Args<'_>, at: usize) -> Result<(Vec<Aggregator>, u64), CmdError> {
     const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse AGGREGATION");
     const ZERO: CmdError = CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
     let name = argv.get(at).ok_or(BAD)?;
     let duration = argv.get(at + 1).and_then(parse_integer).ok_or(BAD)?;
-    let unknown = CmdError::text("ERR TSDB: Unknown aggregation type");
-    let aggregator = Aggregator::from_name(name).ok_or(unknown)?;
+    let aggregators = aggregators(name)?;
     let duration = u64::try_from(duration).ok().filter(|duration| *duration > 0);
-    Ok((aggregator, duration.ok_or(ZERO)?))
+    Ok((aggregators, duration.ok_or(ZERO)?))
 }
 
-fn buckets(argv: Args<'_>, from: usize, name: &'static str) -> Result<Option<Buckets>, CmdError> {
+fn buckets(
+    argv: Args<'_>,
+    from: usize,
+    name: &'static str,
+) -> Result<Option<(Vec<Aggregator>, Buckets)>, CmdError> {
     const EMPTY: CmdError =
         CmdError::text("ERR TSDB: EMPTY flag should be the 3rd or 5th flag after AGGREGATION flag");
     const STAMP: CmdError = CmdError::text(
         "ERR TSDB: BUCKETTIMESTAMP flag should be the 3rd or 4th flag after AGGREGATION flag",
     );
     let Some(at) = position(argv, from, "AGGREGATION") else { return Ok(None) };
-    let (aggregator, duration) = aggregator(argv, at + 1)?;
+    let (aggregators, duration) = aggregation(argv, at + 1)?;
     let empty = position(argv, from, "EMPTY");
     if empty.is_some_and(|empty| empty != at + 3 && empty != at + 5) {
         return Err(EMPTY);
@@ -144,7 +173,8 @@ fn buckets(argv: Args<'_>, from: usize, name: &'static str) -> Result<Option<Buc
             _ => return Err(CmdError::text("ERR TSDB: unknown BUCKETTIMESTAMP parameter")),
         };
     }
-    Ok(Some(Buckets { aggregator, duration, align: 0, stamp, empty: empty.is_some() }))
+    let (aggregator, empty) = (aggregators[0], empty.is_some());
+    Ok(Some((aggregators, Buckets { aggregator, duration, align: 0, stamp, empty })))
 }
 
 fn align(

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::Key;
 use slotward_resp::{Protocol, Reply};
-use slotward_series::{ChunkInfo, Encoding, Sample, Series};
+use slotward_series::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::ties::{self, NeedsSlots, Ties};
@@ -43,6 +43,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             > TS.RANGE t - + AGGREGATION avg 10\n1) 1) 0\n   2) 1\n2) 1) 10\n   2) 3\n\
             > TS.RANGE t 5 + FILTER_BY_VALUE 0 3\n1) 1) 11\n   2) 2\n\
             > TS.RANGE t - + ALIGN 1 AGGREGATION sum 10 BUCKETTIMESTAMP end COUNT 1\n1) 1) 11\n   2) 1\n\
+            > TS.ADD t 13 NaN\n13\n> TS.RANGE t 10 + AGGREGATION min,count,countnan 10\n\
+            1) 1) 10\n   2) 2\n   3) 2\n   4) 1\n\
             > TS.RANGE t x +\n(error) ERR TSDB: wrong fromTimestamp\n",
         ..series_command("ts.range", Arity::AtLeast(4), READ, |call| range(call, false))
     },
@@ -59,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// The bucket that the source of a series is still filling for it.
-fn latest(call: &mut Call<'_>, key: &Key<'_>) -> Result<Option<Sample>, NeedsSlots> {
+pub(super) fn latest(call: &mut Call<'_>, key: &Key<'_>) -> Result<Option<Sample>, NeedsSlots> {
     let source = call.db.peek_series(key).and_then(Series::source).map(Box::<[u8]>::from);
     let Some(source) = source else { return Ok(None) };
     ties::reach(call, [&*source])?;
@@ -91,23 +93,23 @@ fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let name = if reverse { "ts.revrange" } else { "ts.range" };
     let key = call.key(1);
     call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
-    let Range { query, count, latest: with_latest } = Range::parse(call.argv, 2, reverse, name)?;
+    let Range { query, aggregators, count, latest: with_latest } =
+        Range::parse(call.argv, 2, reverse, name)?;
     let latest = if with_latest { latest(call, &key) } else { Ok(None) };
     let Ok(latest) = latest else { return Ok(()) };
     let series = call.db.peek_series(&key).expect("it was there a moment ago");
-    let (at, start, bytes_max) =
-        (call.reply.deferred_array(), call.reply.len(), call.settings.string_bytes_max);
-    let mut len = 0;
-    for sample in query.run(series, latest).take(count) {
-        reply::sample(call.reply, sample);
-        len += 1;
-        // Empty buckets cost the one who asks nothing.
-        if call.reply.len() - start > bytes_max {
-            return Err(CmdError::ReplyTooLong);
-        }
+    let bytes_max = call.settings.string_bytes_max;
+    if aggregators.len() <= 1 {
+        return reply::samples(call.reply, query.run(series, latest).take(count), bytes_max)
+            .map(drop);
     }
-    call.reply.set_len(at, len);
-    Ok(())
+    let (mut rows, mut values) = ([query.rows(series, latest, &aggregators)], Vec::new());
+    reply::rows(call.reply, count, bytes_max, |out| {
+        let time = Rows::next_of(&mut rows, &mut values)?;
+        reply::row(out, time, values.iter().copied());
+        Some(())
+    })
+    .map(drop)
 }
 
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -151,10 +153,7 @@ fn facts(reply: &mut Reply, series: &Series, ties: &Ties) {
         Encoding::Compressed => "compressed",
     });
     reply.simple("duplicatePolicy");
-    match settings.policy {
-        Some(policy) => reply.simple(policy.name()),
-        None => reply.null(),
-    }
+    reply.simple(settings.policy.unwrap_or(Policy::Block).name());
     reply.simple("labels");
     reply::labels(reply, series.labels().iter().map(reply::pair));
     reply.simple("sourceKey");

@@ -3,15 +3,56 @@
 use slotward_resp::{Protocol, Reply};
 use slotward_series::{Label, Sample};
 
+use crate::error::CmdError;
+
 /// A sample: its time and its value.
 #[inline]
 pub(super) fn sample(reply: &mut Reply, sample: Sample) {
-    if let Some(millionths) = millionths(sample.value).filter(|_| sample.time as i64 >= 0) {
+    if let Some(millionths) = millionths(sample.value).filter(|_| sample.time < EIGHT_DIGITS.pow(2))
+    {
         return short_sample(reply, sample.time, millionths);
     }
     reply.array(2);
     reply.integer(sample.time as i64);
     value(reply, sample.value);
+}
+
+/// An array of at most `count` rows, which `next` writes until it has none. Tells how many there were.
+///
+/// # Errors
+/// When they have more bytes than this: empty buckets cost the one who asks nothing.
+#[inline]
+pub(super) fn rows(
+    reply: &mut Reply,
+    count: usize,
+    bytes_max: usize,
+    mut next: impl FnMut(&mut Reply) -> Option<()>,
+) -> Result<usize, CmdError> {
+    let (at, start, mut len) = (reply.deferred_array(), reply.len(), 0);
+    while len < count && next(reply).is_some() {
+        len += 1;
+        if reply.len() - start > bytes_max {
+            return Err(CmdError::ReplyTooLong);
+        }
+    }
+    reply.set_len(at, len);
+    Ok(len)
+}
+
+/// The same for samples.
+pub(super) fn samples(
+    reply: &mut Reply,
+    mut samples: impl Iterator<Item = Sample>,
+    bytes_max: usize,
+) -> Result<usize, CmdError> {
+    rows(reply, usize::MAX, bytes_max, |reply| samples.next().map(|next| sample(reply, next)))
+}
+
+/// A time with a value for each of several aggregators.
+pub(super) fn row(reply: &mut Reply, time: u64, values: impl ExactSizeIterator<Item = f64>) {
+    reply.array(1 + values.len());
+    reply.integer(time as i64);
+    values.for_each(|one| value(reply, one));
 }
 
 /// The value in millionths, if it is a whole number of them from 1 to a billion, as most readings are. With at most 15
@@ -22,60 +63,75 @@ fn millionths(value: f64) -> Option<i64> {
     ((1.0..1e9).contains(&value.abs()) && millionths as f64 / 1e6 == value).then_some(millionths)
 }
 
-/// Writes such a sample in one piece, from its end. That takes a third of the time.
+/// Writes such a sample in one piece, eight digits at a time. That takes a fraction of the time.
 #[inline]
 fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
-    let mut text = Backwards { bytes: [0; 64], start: 64 };
-    text.put(*b"\r\n");
-    let (whole, mut fraction) =
-        (millionths.unsigned_abs() / 1_000_000, millionths.unsigned_abs() % 1_000_000);
-    if fraction > 0 {
-        // With a 1 before it, so that it keeps its leading zeros. The point takes that place.
-        fraction += 1_000_000;
-        for unit in [10_000, 100, 10] {
-            fraction = if fraction % unit == 0 { fraction / unit } else { fraction };
-        }
-        text.put_number(fraction);
-        text.bytes[text.start] = b'.';
-    }
-    text.put_number(whole);
-    if millionths < 0 {
-        text.put(*b"-");
-    }
-    text.put(if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" });
+    let mark = if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" };
+    let out = reply.buffer_mut();
+    let start = out.len();
+    out.extend_from_slice(&[0; TEXT_BYTES]);
+    let mut text = Text { bytes: out.last_chunk_mut().expect("it was just added"), len: 0 };
+    text.put(*b"*2\r\n:", 5);
     text.put_number(time);
-    text.put(*b"*2\r\n:");
-    reply.raw(&text.bytes[text.start..]);
+    text.put(mark, 3);
+    text.put(*b"-", usize::from(millionths < 0));
+    text.put_number(millionths.unsigned_abs() / 1_000_000);
+    let fraction = digits(millionths.unsigned_abs() % 1_000_000 * 100);
+    text.put(*b".", usize::from(fraction != 0));
+    text.put((fraction | ZEROS).to_le_bytes(), 8 - fraction.leading_zeros() as usize / 8);
+    text.put(*b"\r\n", 2);
+    let end = start + text.len;
+    out.truncate(end);
 }
 
-/// A short text that grows at its beginning.
-struct Backwards {
-    bytes: [u8; 64],
-    start: usize,
+/// Room for a short sample, and for what is written beyond its end.
+const TEXT_BYTES: usize = 64;
+/// Numbers below this have eight digits.
+const EIGHT_DIGITS: u64 = 100_000_000;
+/// Makes characters of [`digits`].
+const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
+
+/// The eight digits of such a number, one a byte, the first in the lowest.
+#[inline]
+fn digits(number: u64) -> u64 {
+    // Halves, quarters and eighths are divided side by side, by multiplying.
+    let halves = (number / 10_000) | (number % 10_000) << 32;
+    let hundreds = ((halves * 10_486) >> 20) & 0x7f_0000_007f;
+    let quarters = hundreds | (halves - hundreds * 100) << 16;
+    let tens = ((quarters * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | (quarters - tens * 10) << 8
 }
 
-impl Backwards {
+/// A short text that grows.
+struct Text<'t> {
+    bytes: &'t mut [u8; TEXT_BYTES],
+    len: usize,
+}
+
+impl Text<'_> {
+    /// Appends the first `len` of these bytes. To write all is quicker.
     #[inline]
-    fn put<const N: usize>(&mut self, bytes: [u8; N]) {
-        self.start -= N;
-        self.bytes[self.start..][..N].copy_from_slice(&bytes);
+    fn put<const N: usize>(&mut self, bytes: [u8; N], len: usize) {
+        self.bytes[self.len..][..N].copy_from_slice(&bytes);
+        self.len += len;
     }
 
+    /// Appends a number of up to 16 digits.
     #[inline]
-    fn put_number(&mut self, mut number: u64) {
-        let pair = |pair: u64| [b'0' + pair as u8 / 10, b'0' + pair as u8 % 10];
-        while number >= 100 {
-            self.put(pair(number % 100));
-            number /= 100;
+    fn put_number(&mut self, number: u64) {
+        let high = number / EIGHT_DIGITS;
+        let first = digits(if high > 0 { high } else { number });
+        let zeros = (first.trailing_zeros() as usize / 8).min(7);
+        self.put(((first | ZEROS) >> (zeros * 8)).to_le_bytes(), 8 - zeros);
+        if high > 0 {
+            self.put((digits(number % EIGHT_DIGITS) | ZEROS).to_le_bytes(), 8);
         }
-        self.put(pair(number));
-        self.start += usize::from(number < 10);
     }
 }
 
 /// A value: a double, in RESP2 a simple string with the fewest digits.
 #[inline]
-fn value(reply: &mut Reply, value: f64) {
+pub(super) fn value(reply: &mut Reply, value: f64) {
     if reply.protocol() == Protocol::Resp3 {
         return reply.double(value);
     }
@@ -88,12 +144,34 @@ fn value(reply: &mut Reply, value: f64) {
     if value.abs() > 1.0 && value.abs() < WHOLE_MAX {
         // Here it needs no exponent.
         reply.simple(ryu::Buffer::new().format_finite(value));
+    } else if value.abs() < 1.0 && value != 0.0 {
+        small(reply, value);
     } else {
         reply.simple(&odd(value));
     }
 }
 
-/// A value below 1, very large, or none.
+/// A value below 1, always with an exponent.
+fn small(reply: &mut Reply, value: f64) {
+    let mut buffer = ryu::Buffer::new();
+    let text = buffer.format_finite(value.abs()).as_bytes();
+    let out = reply.buffer_mut();
+    out.extend_from_slice(if value < 0.0 { b"+-" } else { b"+" });
+    if let Some(fraction) = text.strip_prefix(b"0.") {
+        let zeros = fraction.iter().take_while(|digit| **digit == b'0').count();
+        let (first, rest) = fraction[zeros..].split_at(1);
+        let point: &[u8] = if rest.is_empty() { b"" } else { b"." };
+        // From six zeros on there is an exponent already.
+        for part in [first, point, rest, b"E-", &[b'1' + zeros as u8]] {
+            out.extend_from_slice(part);
+        }
+    } else {
+        out.extend(text.iter().map(u8::to_ascii_uppercase));
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+/// A value that is very large, -0, or none.
 fn odd(value: f64) -> String {
     if !value.is_finite() {
         let text = if value.is_nan() { "NaN" } else { "Infinity" };
@@ -151,6 +229,10 @@ mod tests {
             (123_456.789_01, "123456.78901"),
             (0.1 + 0.2, "3.0000000000000004E-1"),
             (0.000_123_4, "1.234E-4"),
+            (-0.5, "-5E-1"),
+            (0.000_01, "1E-5"),
+            (0.000_001_5, "1.5E-6"),
+            (5e-324, "5E-324"),
             (9_999_999_999_999_998.0, "9999999999999998"),
             (4_503_599_627_370_490.0, "4503599627370490"),
             (4_503_599_627_370_500.0, "4.5035996273705E15"),

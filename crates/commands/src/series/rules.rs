@@ -2,7 +2,7 @@
 
 use slotward_series::Rule;
 
-use super::range::{AGGREGATOR, aggregator};
+use super::range::{AGGREGATOR, aggregation};
 use super::ties;
 use super::{ABSENT, WRITE, WRONG_TYPE, series_command};
 use crate::arg::Arg;
@@ -57,7 +57,10 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 7 || !call.is_word(3, "AGGREGATION") {
         return Err(CmdError::WrongArgCount("ts.createrule"));
     }
-    let (aggregator, duration) = aggregator(call.argv, 4)?;
+    let (aggregators, duration) = aggregation(call.argv, 4)?;
+    let [aggregator] = aggregators[..] else {
+        return Err(CmdError::text("ERR TSDB: CREATERULE requires exactly one aggregation type"));
+    };
     let align = match call.argv.get(6) {
         None => 0,
         Some(text) => parse_integer(text)

@@ -1,13 +1,14 @@
-//! What is asked of all series with some labels: `TS.MGET`, `TS.MRANGE`, `TS.MREVRANGE`, `TS.QUERYINDEX`.
+//! What is asked of all series with some labels: `TS.MGET`, `TS.MRANGE`, `TS.MREVRANGE`, `TS.QUERYINDEX`,
+//! `TS.QUERYLABELS`.
 //!
 //! The series are in many slots, and in a cluster on many nodes. So this is done in parts: whoever holds a
 //! slot gives a [`FoundSeries`] for each series that fits, and whoever was asked makes the reply of all of
 //! them. It is the server that goes over slots and nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_series::{Aggregator, Label, Matcher, Sample, Series, merge};
+use slotward_series::{Aggregator, Label, Matcher, Rows, Sample, Series, merge};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::{position, reply};
@@ -36,6 +37,8 @@ pub struct SeriesSearch {
 pub enum SeriesForm {
     /// Which series there are.
     Keys,
+    /// Which labels they have, or which values of one.
+    Labels,
     /// The newest sample of each.
     Newest,
     /// Samples between two times.
@@ -45,13 +48,19 @@ pub enum SeriesForm {
 }
 
 impl SeriesForm {
-    const ALL: [SeriesForm; 4] =
-        [SeriesForm::Keys, SeriesForm::Newest, SeriesForm::Samples, SeriesForm::SamplesNewestFirst];
+    const ALL: [SeriesForm; 5] = [
+        SeriesForm::Keys,
+        SeriesForm::Labels,
+        SeriesForm::Newest,
+        SeriesForm::Samples,
+        SeriesForm::SamplesNewestFirst,
+    ];
 
     /// Its name, which stands before the arguments.
     pub const fn name(self) -> &'static str {
         match self {
             SeriesForm::Keys => "keys",
+            SeriesForm::Labels => "labels",
             SeriesForm::Newest => "newest",
             SeriesForm::Samples => "samples",
             SeriesForm::SamplesNewestFirst => "samples-newest-first",
@@ -66,8 +75,19 @@ impl SeriesForm {
 #[derive(Debug)]
 enum What {
     Keys,
-    Newest { shown: Shown, latest: bool },
-    Samples { shown: Shown, range: Range, group: Option<Group>, reverse: bool },
+    /// The values of the label with this name, or the names of all.
+    Labels(Option<Box<[u8]>>),
+    Newest {
+        shown: Shown,
+        latest: bool,
+    },
+    Samples {
+        shown: Shown,
+        range: Range,
+        group: Option<Group>,
+        reverse: bool,
+        with_empty: bool,
+    },
 }
 
 /// Which labels are replied.
@@ -90,6 +110,7 @@ struct Group {
 pub struct FoundSeries {
     key: Box<[u8]>,
     labels: Vec<Label>,
+    /// With several aggregators each time is there once for each of them.
     samples: Vec<Sample>,
 }
 
@@ -103,6 +124,7 @@ const OPTIONS: &[&str] = &[
     "BUCKETTIMESTAMP",
     "COUNT",
     "EMPTY",
+    "EXCLUDEEMPTY",
     "FILTER",
     "FILTER_BY_TS",
     "FILTER_BY_VALUE",
@@ -114,6 +136,14 @@ const OPTIONS: &[&str] = &[
 impl SeriesSearch {
     /// Arguments of `TS.QUERYINDEX`, …
     pub const KEYS_ARGS: &[Arg] = &[FILTER];
+    /// … of `TS.QUERYLABELS`, …
+    pub const LABELS_ARGS: &[Arg] = &[
+        Arg::one_of(
+            "subtype",
+            &[Arg::word("labels", "LABELS"), Arg::string("label").token("VALUES")],
+        ),
+        FILTER.token("FILTER").optional(),
+    ];
     /// … of `TS.MGET`, …
     pub const NEWEST_ARGS: &[Arg] = &[LATEST, SHOWN, FILTER.token("FILTER")];
     /// … of `TS.MRANGE` and `TS.MREVRANGE`.
@@ -126,6 +156,7 @@ impl SeriesSearch {
         SHOWN,
         COUNT,
         AGGREGATION,
+        Arg::word("excludeempty", "EXCLUDEEMPTY").optional(),
         FILTER.token("FILTER"),
         Arg::block("groupby", &[Arg::string("label"), Arg::string("reducer").token("REDUCE")])
             .token("GROUPBY")
@@ -140,6 +171,7 @@ impl SeriesSearch {
         let form = words.get(0).and_then(SeriesForm::from_name).ok_or(CmdError::Syntax)?;
         match form {
             SeriesForm::Keys => SeriesSearch::keys(words),
+            SeriesForm::Labels => SeriesSearch::labels(words),
             SeriesForm::Newest => SeriesSearch::newest(words),
             SeriesForm::Samples => SeriesSearch::samples(words, false),
             SeriesForm::SamplesNewestFirst => SeriesSearch::samples(words, true),
@@ -148,6 +180,26 @@ impl SeriesSearch {
 
     fn keys(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
         Ok(SeriesSearch { matchers: matchers(argv.from(1))?, what: What::Keys })
+    }
+
+    fn labels(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
+        let is =
+            |at: usize, word: &[u8]| argv.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
+        let name = if is(1, b"VALUES") {
+            Some(argv.get(2).ok_or(CmdError::WrongArgCount("ts.querylabels"))?.into())
+        } else if is(1, b"LABELS") {
+            None
+        } else {
+            return Err(CmdError::text("ERR TSDB: unknown subtype, must be one of LABELS|VALUES"));
+        };
+        let at = 2 + usize::from(name.is_some());
+        let matchers = match argv.len() - at {
+            0 => Vec::new(),
+            _ if !is(at, b"FILTER") => return Err(CmdError::Syntax),
+            1 => return Err(CmdError::text("ERR TSDB: missing labels for filter argument")),
+            _ => matchers(argv.from(at + 1))?,
+        };
+        Ok(SeriesSearch { matchers, what: What::Labels(name) })
     }
 
     fn newest(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
@@ -173,7 +225,16 @@ impl SeriesSearch {
         if group_at.is_some_and(|at| at < filter) {
             return Err(CmdError::text("ERR TSDB: GROUPBY should always come after filter"));
         }
-        let end = group_at.unwrap_or(argv.len());
+        let exclude_at = position(argv, 3, "EXCLUDEEMPTY");
+        if group_at.is_some() && exclude_at.is_some() {
+            return Err(CmdError::text("ERR TSDB: EXCLUDEEMPTY is not allowed with GROUPBY"));
+        }
+        if group_at.is_some() && range.aggregators.len() > 1 {
+            let text = "ERR TSDB: GROUPBY is not allowed when multiple aggregators are specified";
+            return Err(CmdError::text(text));
+        }
+        let is_last = |at: &usize| *at == argv.len() - 1;
+        let end = group_at.or(exclude_at.filter(is_last)).unwrap_or(argv.len());
         if end == filter + 1 {
             return Err(CmdError::text("ERR TSDB: missing labels for filter argument"));
         }
@@ -181,7 +242,8 @@ impl SeriesSearch {
         let group = group_at.map(|at| Group::parse(argv, at, name)).transpose()?;
         // Series are put together from the oldest sample on.
         range.query.reverse &= group.is_none();
-        Ok(SeriesSearch { matchers, what: What::Samples { shown, range, group, reverse } })
+        let what = What::Samples { shown, range, group, reverse, with_empty: exclude_at.is_none() };
+        Ok(SeriesSearch { matchers, what })
     }
 
     /// What the labels of a series must be like.
@@ -189,10 +251,15 @@ impl SeriesSearch {
         &self.matchers
     }
 
+    /// Whether series that the client may not read are left out. If not, they make it fail.
+    pub fn passes_over_forbidden(&self) -> bool {
+        matches!(self.what, What::Labels(_))
+    }
+
     /// Whether [`SeriesSearch::look_at`] wants to know what the source of a series is still filling.
     pub fn wants_latest(&self) -> bool {
         match &self.what {
-            What::Keys => false,
+            What::Keys | What::Labels(_) => false,
             What::Newest { latest, .. } => *latest,
             What::Samples { range, .. } => range.latest,
         }
@@ -212,15 +279,20 @@ impl SeriesSearch {
         }
         let (labels, samples) = match &self.what {
             What::Keys => (false, Vec::new()),
+            What::Labels(_) => (true, Vec::new()),
             What::Newest { shown, .. } => {
                 let newest = (!series.is_empty()).then(|| series.newest());
                 (shown.wants_any(), latest.or(newest).into_iter().collect())
             }
-            What::Samples { shown, range, group, .. } => {
+            What::Samples { shown, range, group, with_empty, .. } => {
                 let count = if group.is_some() { usize::MAX } else { range.count };
                 // Empty buckets cost the one who asks nothing.
-                let count = count.min(bytes_max / size_of::<Sample>() + 1);
-                let samples = range.query.run(series, latest).take(count).collect();
+                let row_bytes = size_of::<Sample>() * range.aggregators.len().max(1);
+                let samples =
+                    samples_of(range, series, latest, count.min(bytes_max / row_bytes + 1));
+                if samples.is_empty() && !with_empty {
+                    return None;
+                }
                 (shown.wants_any() || group.is_some(), samples)
             }
         };
@@ -235,6 +307,18 @@ impl SeriesSearch {
             What::Keys => {
                 reply.set(found.len());
                 found.iter().for_each(|series| reply.bulk(&series.key));
+            }
+            What::Labels(name) => {
+                let labels = found.iter().flat_map(|series| &series.labels);
+                let words: BTreeSet<&[u8]> = match name {
+                    None => labels.map(|label| &*label.name).collect(),
+                    Some(name) => labels
+                        .filter(|label| label.name == *name)
+                        .map(|label| &*label.value)
+                        .collect(),
+                };
+                reply.set(words.len());
+                words.into_iter().for_each(|word| reply.bulk(word));
             }
             What::Newest { shown, .. } => {
                 begin(reply, found.len());
@@ -254,16 +338,41 @@ impl SeriesSearch {
                     begin_series(reply, &series.key, if is_long { 3 } else { 2 });
                     shown.reply(reply, &series.labels);
                     if is_long {
-                        let name = range.query.buckets.map(|buckets| buckets.aggregator.name());
-                        names(reply, "aggregators", name.iter().map(|name| name.as_bytes()));
+                        let each = range.aggregators.iter().map(|one| one.name().as_bytes());
+                        names(reply, "aggregators", each);
                     }
-                    samples(reply, &series.samples);
+                    rows(reply, &series.samples, range.aggregators.len());
                 }
             }
-            What::Samples { shown, range, group: Some(group), reverse } => {
+            What::Samples { shown, range, group: Some(group), reverse, .. } => {
                 group.reply(found, shown, (range.count, *reverse), reply);
             }
         }
+    }
+}
+
+/// So many rows of a series, each as a sample for every aggregator.
+fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usize) -> Vec<Sample> {
+    if range.aggregators.len() <= 1 {
+        return range.query.run(series, latest).take(count).collect();
+    }
+    let mut rows = [range.query.rows(series, latest, &range.aggregators)];
+    let (mut samples, mut values) = (Vec::new(), Vec::new());
+    for _ in 0..count {
+        let Some(time) = Rows::next_of(&mut rows, &mut values) else { break };
+        samples.extend(values.iter().map(|&value| Sample { time, value }));
+    }
+    samples
+}
+
+/// Writes what [`samples_of`] gave for so many aggregators.
+fn rows(reply: &mut Reply, all: &[Sample], aggregators: usize) {
+    if aggregators <= 1 {
+        return samples(reply, all);
+    }
+    reply.array(all.len() / aggregators);
+    for row in all.chunks_exact(aggregators) {
+        reply::row(reply, row[0].time, row.iter().map(|sample| sample.value));
     }
 }
 

@@ -33,7 +33,7 @@ fn values_are_numbers_as_json_writes_them() {
         ("1e", None),
         ("1x", None),
         ("1e400", None),
-        ("nan", None),
+        ("nana", None),
         ("inf", None),
     ] {
         assert_eq!(sample_value(text.as_bytes()), want, "{text}");
@@ -80,6 +80,34 @@ fn a_rule_fills_a_series_in_another_slot() {
     assert_eq!(node.run("TS.ADD from 3 4"), "3");
     assert_eq!(node.run("TS.DEL from 15 15"), "1");
     assert_eq!(node.run("TS.RANGE to - +").replace('\n', ""), "1) 1) 0   2) 72) 1) 20   2) 7");
+    assert_eq!(node.replica().digest(node.now), node.digest(node.now));
+}
+
+#[test]
+fn values_that_are_no_numbers_count_only_where_they_are_asked_for() {
+    let mut node = node(&[
+        "TS.CREATE t",
+        "TS.CREATE sums",
+        "TS.CREATE gaps",
+        "TS.CREATERULE t sums AGGREGATION sum 10",
+        "TS.CREATERULE t gaps AGGREGATION countnan 10",
+        "TS.MADD t 1 1 t 2 nan t 3 2 t 11 NaN t 12 -nan t 21 5 t 31 nan",
+    ]);
+    let mut rows = |line: &str| {
+        let reply = node.run(line);
+        reply.split_whitespace().filter(|word| !word.ends_with(')')).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(rows("TS.RANGE t - + AGGREGATION avg 10"), "0 1.5 20 5");
+    assert_eq!(rows("TS.REVRANGE t - + AGGREGATION last 10"), "20 5 0 2");
+    assert_eq!(rows("TS.RANGE t - 29 AGGREGATION max,countall 10"), "0 2 3 10 NaN 2 20 5 1");
+    assert_eq!(rows("TS.RANGE sums - +"), "0 3 20 5", "the last bucket ends with a NaN, too");
+    assert_eq!(rows("TS.RANGE gaps - +"), "0 1 10 2");
+    // Late samples: a number in a bucket that had none, a NaN in a bucket without any sample.
+    assert_eq!(rows("TS.MADD t 30 7 t 55 1 t 45 nan"), "30 55 45");
+    assert_eq!(rows("TS.RANGE sums - +"), "0 3 20 5 30 7");
+    assert!(rows("TS.ADD t 2 1 ON_DUPLICATE SUM").contains("NaN and DUPLICATE_POLICY"));
+    assert_eq!(rows("TS.ADD t 60 nan"), "60");
+    assert!(rows("TS.INCRBY t 1").contains("cannot increment"));
     assert_eq!(node.replica().digest(node.now), node.digest(node.now));
 }
 

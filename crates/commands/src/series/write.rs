@@ -120,9 +120,16 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const NOT_SERIES: CmdError = CmdError::text("ERR TSDB: the key is not a TSDB key");
-const BLOCKED: CmdError = CmdError::text(
-    "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode",
-);
+
+/// The policy has refused a second sample for a time.
+fn blocked(policy: Policy) -> CmdError {
+    CmdError::text(if policy == Policy::Block {
+        "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode"
+    } else {
+        "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode, \
+         or either current or new value is NaN and DUPLICATE_POLICY is MAX/MIN/SUM"
+    })
+}
 
 fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call.argv, 2, "ts.create")?;
@@ -229,7 +236,7 @@ fn add_sample(
         let added = series.add(sample, policy);
         if added.is_err() {
             call.db.unchanged();
-            return Err(NotAdded::Error(BLOCKED));
+            return Err(NotAdded::Error(blocked(policy)));
         }
         call.effects.changed(1);
         return Ok(sample.time);
@@ -255,7 +262,7 @@ fn add_and_hand_on(
     let series = call.db.series_mut(key).ok().flatten().expect("it was there a moment ago");
     let Ok(handed) = series.add(sample, policy) else {
         call.db.unchanged();
-        return Err(NotAdded::Error(BLOCKED));
+        return Err(NotAdded::Error(blocked(policy)));
     };
     series.rules_mut().retain(|rule| !gone.contains(&&*rule.dest));
     call.effects.changed(1);
@@ -389,6 +396,9 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
         return Err(CmdError::text(
             "TSDB: timestamp must be equal to or higher than the maximum existing timestamp",
         ));
+    }
+    if newest.value.is_nan() {
+        return Err(CmdError::text("ERR TSDB: cannot increment/decrement NaN value"));
     }
     let is_told = options.is_some_and(|options| insert(call, &key, options));
     let sample = Sample { time, value: newest.value + sign * by };

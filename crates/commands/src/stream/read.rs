@@ -299,7 +299,7 @@ fn wait(call: &mut Call<'_>, options: &Options<'_>, wanted: Wanted, after: &[(Ke
         });
         resolved.collect()
     });
-    call.effects.wait_for(WaitFor { keys, wanted, until, again });
+    call.effects.wait_for(WaitFor { keys, wanted, until, again, takes_less: false });
 }
 
 fn begin_stream(reply: &mut Reply, key: &[u8]) {

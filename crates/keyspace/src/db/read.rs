@@ -268,6 +268,11 @@ impl Db<'_> {
     /// The time series at the key, if it holds one. Does not count as a use of it, nor as a look.
     pub fn peek_series(&mut self, key: &Key<'_>) -> Option<&Series> {
         self.live(key)?;
+        self.series_again(key)
+    }
+
+    /// The time series that this call has found at the key before. It can be held beside others.
+    pub fn series_again(&self, key: &Key<'_>) -> Option<&Series> {
         self.stored(key)?.series()
     }
 

@@ -71,6 +71,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         ),
         Handler::Async(|call| search(call, SeriesForm::Keys)),
     ),
+    NodeCommand::new(
+        command(
+            "ts.querylabels",
+            -2,
+            "8.10.0",
+            SeriesSearch::LABELS_ARGS,
+            "Lists the labels that time series have, or the values of one.",
+        ),
+        Handler::Async(|call| search(call, SeriesForm::Labels)),
+    ),
     // Redis's module has to be told of each change of a cluster, and scripts that set one up do so.
     NodeCommand::new(
         row(
@@ -93,8 +103,10 @@ fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a>
         let rest = call.argv.from(1);
         let words: OwnedArgs = std::iter::once(form.name().as_bytes()).chain(rest.iter()).collect();
         let search = SeriesSearch::parse(words.as_args())?;
-        let found = ask_all(call, &search, words.as_args()).await?;
-        if !call.conn.may_read_all(found.iter().map(FoundSeries::key)) {
+        let mut found = ask_all(call, &search, words.as_args()).await?;
+        if search.passes_over_forbidden() {
+            found.retain(|series| call.conn.may_read_all([series.key()].into_iter()));
+        } else if !call.conn.may_read_all(found.iter().map(FoundSeries::key)) {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
         search.reply(found, call.reply);

@@ -65,6 +65,8 @@ pub(crate) struct Wait {
     copies: Option<Copies>,
     /// A replica may answer it: it only reads, and its client has said `READONLY`.
     any_copy_does: bool,
+    /// What it is answered when its time runs out, if it takes less than it waits for.
+    less: Mutex<Option<Vec<u8>>>,
     state: Mutex<State>,
 }
 
@@ -154,7 +156,10 @@ impl Wait {
         let word = Some(node.role.load());
         let mut reply = Reply::new(Vec::new(), self.protocol);
         match self.copies {
-            None => reply.null_array(),
+            None => match &*self.less.lock() {
+                Some(less) => reply.raw(less),
+                None => reply.null_array(),
+            },
             Some(copies) => copies.write(node, &mut reply),
         }
         let executed = self.copies.map(|copies| copies.offset);
@@ -190,6 +195,7 @@ impl ExecutionContext<'_> {
         start: usize,
         locked: &Locked<'static>,
     ) {
+        let less = what.takes_less.then(|| self.reply.as_bytes()[start..].to_vec());
         self.reply.truncate(start);
         if self.node.observe.has_watchers() {
             self.show(data.id, data.argv);
@@ -218,6 +224,7 @@ impl ExecutionContext<'_> {
             db: self.conn.db,
             protocol: self.conn.protocol,
             until: what.until,
+            less: Mutex::new(less),
             state: Mutex::default(),
             args: what.again.unwrap_or_else(|| data.argv.into()),
         });
@@ -296,7 +303,7 @@ impl ExecutionContext<'_> {
                     None => {}
                 }
             }
-            if let Some(answer) = self.run_for(&wait, locked) {
+            if let Some(answer) = self.run_for(&wait, locked, held.is_none()) {
                 let waker = wait.settle(&mut state, answer);
                 drop(state);
                 node.keyspace.end_wait(key, number);
@@ -305,8 +312,14 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Runs the command of somebody who waits. `None` if it goes on waiting.
-    fn run_for(&mut self, wait: &Wait, locked: &mut Locked<'static>) -> Option<Answer> {
+    /// Runs the command of somebody who waits. `None` if it goes on waiting. Who takes less does not wait for a key
+    /// that has gone.
+    fn run_for(
+        &mut self,
+        wait: &Wait,
+        locked: &mut Locked<'static>,
+        is_gone: bool,
+    ) -> Option<Answer> {
         let info = *self.node.commands.info(wait.id);
         let Exec::Data(run) = info.exec else { unreachable!("only data commands wait for keys") };
         let argv: Args<'_> = wait.args.as_args();
@@ -335,7 +348,8 @@ impl ExecutionContext<'_> {
             input: self.input,
         };
         let outcome = context.call_and_propagate(&data, locked);
-        let waits_on = outcome.is_ok() && context.effects.take_wait().is_some();
+        let what = if outcome.is_ok() { context.effects.take_wait() } else { None };
+        let waits_on = what.is_some_and(|what| !(what.takes_less && is_gone));
         if !waits_on {
             context.settle(wait.id, 0, outcome, argv);
         }
@@ -346,7 +360,13 @@ impl ExecutionContext<'_> {
         self.conn.client = client;
         self.conn.last_write = last_write;
         let word = Some(self.admission.word);
-        (!waits_on).then(|| Answer { bytes: reply.into_buffer(), word, executed, last: false })
+        if waits_on {
+            if let Some(less) = &mut *wait.less.lock() {
+                *less = reply.into_buffer();
+            }
+            return None;
+        }
+        Some(Answer { bytes: reply.into_buffer(), word, executed, last: false })
     }
 
     /// Somebody who waits may not do any more what it waits to do.
@@ -410,6 +430,7 @@ pub(crate) fn wait_for_copies(conn: &mut Conn, copies: Copies, until: Option<Uni
         needed: Vec::new(),
         copies: Some(copies),
         any_copy_does: false,
+        less: Mutex::default(),
         state: Mutex::default(),
     });
     wait.note();

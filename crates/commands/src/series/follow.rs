@@ -1,0 +1,95 @@
+//! `TS.READ`: the samples from a time on, which a client may wait for.
+
+use slotward_keyspace::Wanted;
+use slotward_types::UnixMillis;
+
+use super::{KEY, READ_KEY, WRONG_TYPE, reply, series_command};
+use crate::arg::Arg;
+use crate::blocking::WaitFor;
+use crate::call::Call;
+use crate::command::{Arity, Command, Flags};
+use crate::error::CmdError;
+use crate::number::parse_integer;
+
+/// Rows of the family.
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    keys: READ_KEY,
+    args: &[
+        KEY,
+        Arg::string("timestamp"),
+        Arg::block("block", &[Arg::integer("milliseconds"), Arg::integer("min-count")])
+            .token("BLOCK")
+            .optional(),
+        Arg::integer("max-count").token("MAX_COUNT").optional(),
+    ],
+    since: "8.10.0",
+    summary: "Returns the samples from a time on. Can wait until there are so many.",
+    complexity: "O(N) with N samples that are returned.",
+    script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.READ t - MAX_COUNT 1\n1) 1) 1\n   2) 1\n\
+        > TS.READ t +\n1) 1) 2\n   2) 2\n> TS.READ t $\n(empty array)\n> TS.READ absent 0\n(empty array)\n\
+        > TS.READ t 0 BLOCK 10 2 MAX_COUNT 1\n(error) ERR TSDB: BLOCK min_count must be <= MAX_COUNT\n",
+    ..series_command("ts.read", Arity::AtLeast(3), Flags::READ.and(Flags::BLOCKING), read)
+}];
+
+struct Options {
+    /// Until when it waits, and for how many samples.
+    block: Option<(Option<UnixMillis>, usize)>,
+    count_max: usize,
+}
+
+impl Options {
+    fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
+        const TIME: &str = "ERR TSDB: BLOCK milliseconds must be a non-negative integer";
+        let positive = |at: usize, wrong: &'static str| {
+            let count = parse_integer(call.arg(at)).and_then(|count| usize::try_from(count).ok());
+            count.filter(|count| *count > 0).ok_or(CmdError::text(wrong))
+        };
+        let (mut block, mut count_max, mut at) = (None, None, 3);
+        while at < call.argv.len() {
+            let left = call.argv.len() - at;
+            if left >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
+                let until = call.timeout_millis(at + 1).map_err(|_| CmdError::text(TIME))?;
+                let wrong = "ERR TSDB: BLOCK min_count must be a positive integer";
+                block = Some((until, positive(at + 2, wrong)?));
+                at += 3;
+            } else if left >= 2 && count_max.is_none() && call.is_word(at, "MAX_COUNT") {
+                let wrong = "ERR TSDB: MAX_COUNT must be a positive integer";
+                count_max = Some(positive(at + 1, wrong)?);
+                at += 2;
+            } else {
+                return Err(CmdError::WrongArgCount("ts.read"));
+            }
+        }
+        let count_max = count_max.unwrap_or(usize::MAX);
+        if block.is_some_and(|(_, count_min)| count_min > count_max) {
+            return Err(CmdError::text("ERR TSDB: BLOCK min_count must be <= MAX_COUNT"));
+        }
+        Ok(Options { block, count_max })
+    }
+}
+
+fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let Options { block, count_max } = Options::parse(call)?;
+    let (key, argv) = (call.key(1), call.argv);
+    let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?;
+    let newest = series.filter(|series| !series.is_empty()).map(|series| series.newest().time);
+    let from = match &argv[2] {
+        b"-" => 0,
+        b"+" => newest.unwrap_or(0),
+        b"$" => newest.map_or(0, |time| time.saturating_add(1)),
+        text => parse_integer(text)
+            .and_then(|time| u64::try_from(time).ok())
+            .ok_or(CmdError::text("ERR TSDB: invalid timestamp"))?,
+    };
+    let samples = series.into_iter().flat_map(|series| series.samples(from, u64::MAX, false));
+    let len = reply::samples(call.reply, samples.take(count_max), call.settings.string_bytes_max)?;
+    if let Some((until, _)) = block.filter(|(_, count_min)| len < *count_min) {
+        // It goes on from the time that the sign stood for when it was said.
+        let mut digits = itoa::Buffer::new();
+        let from = digits.format(from.min(i64::MAX as u64)).as_bytes();
+        let again = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
+        let (wanted, again) = (Wanted::ANYTHING, Some(again.collect()));
+        call.effects.wait_for(WaitFor { keys: 1..2, wanted, until, again, takes_less: true });
+    }
+    Ok(())
+}
