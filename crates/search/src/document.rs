@@ -2,9 +2,19 @@
 
 use std::borrow::Cow;
 
-/// Where the caller finds a document again. The index only keeps it.
+/// Where the caller finds a document again. The index only keeps it, and can choose documents by its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Locator(pub u64);
+
+impl Locator {
+    /// The bits from this one up name the partition. There is room for the slots of a cluster.
+    pub const PARTITION_SHIFT: u32 = 50;
+
+    /// The part of all documents that it is in.
+    pub(crate) fn partition(self) -> usize {
+        (self.0 >> Self::PARTITION_SHIFT) as usize
+    }
+}
 
 /// A document's number in an index. A changed text gives it a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

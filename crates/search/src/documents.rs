@@ -9,7 +9,7 @@ use crate::document::{DocNumber, Locator};
 use crate::store::{Pieces, bitmap_bytes, vec_bytes};
 
 /// What a document's score is computed with.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Weights {
     pub(crate) score: f32,
     /// Words by their weights.
@@ -17,6 +17,9 @@ pub(crate) struct Weights {
     /// How often its most frequent word is in it.
     pub(crate) frequency_max: u32,
 }
+
+/// Those of a document without words.
+const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
 
 /// The documents of an index.
 ///
@@ -27,7 +30,7 @@ pub(crate) struct Documents {
     // Apart, since a query that finds a third of all documents needs only some of this of each.
     locators: Pieces<Locator>,
     weights: Pieces<Weights>,
-    /// Of all texts, to see whether they have changed.
+    /// Of all texts, to see whether they have changed. Like weights, they take no memory where there are no texts.
     fingerprints: Pieces<u64>,
     alive: Bits,
     len: usize,
@@ -41,6 +44,8 @@ pub(crate) struct Documents {
     /// Changes while there are pins: number of the change, by document.
     born: BTreeMap<u32, u64>,
     died: BTreeMap<u32, u64>,
+    /// The documents of these changes, the last one at the end.
+    changed: VecDeque<u32>,
     changes: u64,
 }
 
@@ -70,22 +75,24 @@ impl Documents {
         self.length_sum as f64 / self.len.max(1) as f64
     }
 
+    #[inline]
     pub(crate) fn locator(&self, doc: u32) -> Locator {
         self.locators[doc]
     }
 
+    #[inline]
     pub(crate) fn weights(&self, doc: u32) -> &Weights {
-        &self.weights[doc]
+        self.weights.get(doc).unwrap_or(&PLAIN)
     }
 
     /// The document is somewhere else now, or has another score.
     pub(crate) fn update(&mut self, doc: u32, locator: Locator, score: f32) {
         self.locators[doc] = locator;
-        self.weights[doc].score = score;
+        self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, PLAIN);
     }
 
     pub(crate) fn set_frequency_max(&mut self, doc: u32, frequency_max: u32) {
-        self.weights[doc].frequency_max = frequency_max;
+        self.weights.set_sparse(doc, Weights { frequency_max, ..*self.weights(doc) }, PLAIN);
     }
 
     /// Where a document is, if it exists.
@@ -95,7 +102,7 @@ impl Documents {
 
     /// Whether a document exists and has the texts with this fingerprint.
     pub(crate) fn has_texts(&self, DocNumber(doc): DocNumber, fingerprint: u64) -> bool {
-        self.alive.has(doc) && self.fingerprints[doc] == fingerprint
+        self.alive.has(doc) && self.fingerprints.get(doc).copied().unwrap_or(0) == fingerprint
     }
 
     /// Whether a query sees this document.
@@ -110,9 +117,29 @@ impl Documents {
         was_there && (alive || self.died.get(&doc).is_some_and(|&died| died > pin.change))
     }
 
+    /// Clears the bits of documents that a query does not see. The first bit is that of `base`, a multiple of 64.
+    pub(crate) fn keep_seen(&self, pin: Option<&Pin>, base: u32, marks: &mut [u64]) {
+        for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
+            let mut seen = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
+            if !self.changed.is_empty() {
+                let docs = first..=first + 63;
+                for (&doc, _) in self.born.range(docs.clone()).chain(self.died.range(docs)) {
+                    seen = seen & !(1 << (doc % 64)) | u64::from(self.sees(pin, doc)) << (doc % 64);
+                }
+            }
+            *word &= seen;
+        }
+    }
+
     pub(crate) fn pin(&self) -> Pin {
         let alive = Arc::new(());
         let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        // An index that nobody changes, or that has an old cursor, has nobody else to forget them.
+        if pins.len() == pins.capacity() {
+            pins.retain(|(_, pin)| pin.strong_count() > 0);
+            let room = pins.len();
+            pins.reserve(room);
+        }
         pins.push_back((self.changes, Arc::downgrade(&alive)));
         Pin { change: self.changes, end: self.end(), _alive: alive }
     }
@@ -122,22 +149,22 @@ impl Documents {
         let doc = match self.free.min() {
             Some(doc) => {
                 self.free.remove(doc);
-                (self.locators[doc], self.weights[doc]) = (locator, weights);
-                self.fingerprints[doc] = fingerprint;
+                self.locators[doc] = locator;
                 doc
             }
             None => {
                 self.locators.push(locator);
-                self.weights.push(weights);
-                self.fingerprints.push(fingerprint);
                 u32::try_from(self.locators.len() - 1).expect("four billion documents have no room")
             }
         };
+        self.weights.set_sparse(doc, weights, PLAIN);
+        self.fingerprints.set_sparse(doc, fingerprint, 0);
         self.alive.set(doc, true);
         self.len += 1;
         self.length_sum += u64::from(weights.length);
         if self.is_pinned() {
             self.changes += 1;
+            self.changed.push_back(doc);
             self.born.insert(doc, self.changes);
         }
         doc
@@ -148,9 +175,10 @@ impl Documents {
         assert!(self.alive.has(doc), "a document was removed twice");
         self.alive.set(doc, false);
         self.len -= 1;
-        self.length_sum -= u64::from(self.weights[doc].length);
+        self.length_sum -= u64::from(self.weights(doc).length);
         if self.is_pinned() {
             self.changes += 1;
+            self.changed.push_back(doc);
             self.died.insert(doc, self.changes);
             return false;
         }
@@ -158,14 +186,26 @@ impl Documents {
         true
     }
 
-    /// Documents that were kept for queries, if none of these is left. Their fields can go, and then
-    /// [`bury`](Documents::bury) takes them.
-    pub(crate) fn release(&mut self) -> Vec<u32> {
-        if self.died.is_empty() && self.born.is_empty() || self.is_pinned() {
-            return Vec::new();
+    /// Some documents that were kept for queries, and that none of those left can see. Their fields can go, and then
+    /// [`bury`](Documents::bury) takes them. `None` if no change is old enough.
+    pub(crate) fn release(&mut self, changes_max: u32) -> Option<Vec<u32>> {
+        let forgotten = self.changes - self.changed.len() as u64;
+        let until = self.oldest_pin().unwrap_or(self.changes);
+        let until = until.min(forgotten + u64::from(changes_max));
+        let mut released = Vec::new();
+        for change in forgotten + 1..=until {
+            let doc = self.changed.pop_front().expect("each change has its document");
+            if self.born.get(&doc) == Some(&change) {
+                self.born.remove(&doc);
+            } else if self.died.get(&doc) == Some(&change) {
+                self.died.remove(&doc);
+                released.push(doc);
+            }
         }
-        self.born.clear();
-        std::mem::take(&mut self.died).into_keys().collect()
+        if self.changed.is_empty() {
+            self.changed.shrink_to_fit();
+        }
+        (until > forgotten).then_some(released)
     }
 
     /// Only words have this document now.
@@ -189,11 +229,16 @@ impl Documents {
     }
 
     fn is_pinned(&mut self) -> bool {
+        self.oldest_pin().is_some()
+    }
+
+    /// The last change that all queries see, if some rest.
+    fn oldest_pin(&mut self) -> Option<u64> {
         let pins = self.pins.get_mut().unwrap_or_else(PoisonError::into_inner);
         while pins.front().is_some_and(|(_, pin)| pin.strong_count() == 0) {
             pins.pop_front();
         }
-        !pins.is_empty()
+        pins.front().map(|(change, _)| *change)
     }
 
     /// Bytes behind it.
@@ -249,11 +294,26 @@ mod tests {
         let seen = |pin| [a, b, new, short_lived].map(|doc| documents.sees(pin, doc));
         assert_eq!(seen(Some(&pin)), [false, true, false, false]);
         assert_eq!(seen(None), [false, false, true, false]);
-        assert_eq!(documents.release(), []);
+        assert_eq!(documents.release(9), None);
         drop(pin);
-        assert_eq!(documents.release(), [b, short_lived]);
+        assert_eq!(documents.release(9), Some(vec![b, short_lived]));
         [b, short_lived].into_iter().for_each(|doc| documents.bury(doc));
         assert_eq!((documents.gone(), documents.len()), (3, 1));
+    }
+
+    #[test]
+    fn documents_go_although_some_query_is_always_resting() {
+        let mut documents = Documents::default();
+        let [a, b] = [1, 2].map(|locator| add(&mut documents, locator));
+        let first = documents.pin();
+        documents.remove(a);
+        let second = documents.pin();
+        documents.remove(b);
+        drop(first);
+        assert_eq!(documents.release(9), Some(vec![a]));
+        assert!(documents.sees(Some(&second), b) && !documents.sees(Some(&second), a));
+        (0..1000).for_each(|_| drop(documents.pin()));
+        assert!(documents.pins.lock().unwrap().len() < 20, "pins that are gone are forgotten");
     }
 
     #[test]

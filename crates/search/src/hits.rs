@@ -1,7 +1,8 @@
 //! The first documents of an answer, for `FT.SEARCH`.
 
 use crate::aggregate::{Order, Row, SortKey, Sorter};
-use crate::run::Batch;
+use crate::run::{Batch, Threshold};
+use crate::value::Value;
 
 /// The most rows that can be asked for, offset included. They are kept while others are looked for.
 const ROWS_MAX: usize = 1_000_000;
@@ -11,6 +12,8 @@ const ROWS_MAX: usize = 1_000_000;
 pub struct Hits {
     sorter: Sorter,
     offset: usize,
+    /// Documents that fit, and were only counted.
+    counted: u64,
     /// The highest score, if the others are shown as parts of it.
     highest: Option<f64>,
 }
@@ -29,7 +32,7 @@ impl Hits {
     fn new(key: SortKey, last_first: bool, offset: usize, count: usize) -> Hits {
         let order = Order { keys: vec![key], null_is_least: false, last_first };
         let limit = if count == 0 { 0 } else { offset.saturating_add(count).min(ROWS_MAX) };
-        Hits { sorter: Sorter::new(order, limit), offset, highest: None }
+        Hits { sorter: Sorter::new(order, limit), offset, counted: 0, highest: None }
     }
 
     /// Shows scores as parts of the highest one.
@@ -39,7 +42,7 @@ impl Hits {
         self
     }
 
-    /// Takes documents in.
+    /// Takes documents in. The batch learns which others need only be counted.
     pub fn add(&mut self, batch: &mut Batch) {
         let width = batch.values.len().checked_div(batch.rows.len()).unwrap_or_default();
         let mut values = batch.values.drain(..);
@@ -51,11 +54,26 @@ impl Hits {
             (row.locator, row.score) = (Some(locator), score);
             self.sorter.add(&mut row);
         }
+        self.counted += std::mem::take(&mut batch.counted);
+        batch.threshold = self.threshold();
+    }
+
+    fn threshold(&self) -> Threshold {
+        match (self.sorter.last(), self.sorter.first_key()) {
+            ((true, None), _) => Threshold::Unreachable,
+            ((true, Some(last)), Some(SortKey::Score)) => Threshold::Score(last.score),
+            ((true, Some(last)), Some(SortKey::Value(_, highest_first))) => match last.values[0] {
+                Value::Number(number) if highest_first => Threshold::AtLeast(number),
+                Value::Number(number) => Threshold::AtMost(number),
+                _ => Threshold::None,
+            },
+            _ => Threshold::None,
+        }
     }
 
     /// How many documents fit.
     pub fn total(&self) -> u64 {
-        self.sorter.added()
+        self.sorter.added() + self.counted
     }
 
     /// Those that are wanted, in order.

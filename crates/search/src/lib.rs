@@ -32,6 +32,7 @@ mod index;
 mod parts;
 mod plan;
 mod query;
+mod read;
 mod request;
 mod run;
 mod shape;

@@ -7,15 +7,15 @@ use roaring::RoaringBitmap;
 use crate::definition::KeyType;
 use crate::document::{DocNumber, Locator};
 use crate::documents::Pin;
-use crate::fields::values_of;
 use crate::index::{Columns, Index};
-use crate::plan::{Builder, Cursor, Preparation, Prepared, Scorer, Scoring, Step, by_number};
+use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, by_number};
 use crate::query::{Kind, Node, Query};
+use crate::read::{Found, Read};
 use crate::value::Value;
 use crate::vector::{Accepted, VectorSearch, Wanted};
 
-/// Rows that one stretch gives at most.
-const BATCH_ROWS: usize = 1024;
+/// Rows after which a stretch ends.
+const BATCH_ROWS: usize = WINDOW as usize;
 
 /// The most nearest vectors that are kept while they are looked for.
 const NEAREST_MAX: usize = 1_000_000;
@@ -44,6 +44,26 @@ pub struct Batch {
     pub rows: Vec<(Locator, f64)>,
     /// The values of all rows, one row after the other.
     pub values: Vec<Value>,
+    /// What a document has to reach to get a row.
+    pub(crate) threshold: Threshold,
+    /// How many documents fit and did not reach it.
+    pub(crate) counted: u64,
+}
+
+/// What the last of the first documents so far has. Who is behind that cannot be among the first of all.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) enum Threshold {
+    /// All get rows.
+    #[default]
+    None,
+    /// A higher score than this.
+    Score(f64),
+    /// The first value of the row is at least this number.
+    AtLeast(f64),
+    /// It is at most this number.
+    AtMost(f64),
+    /// Only the count is wanted.
+    Unreachable,
 }
 
 /// A query that is being answered.
@@ -58,6 +78,8 @@ pub struct Run {
     nearest: Option<Vec<(u32, f64)>>,
     /// All others are left out.
     only: Option<Vec<u32>>,
+    /// A bit for each partition, if only some are wanted.
+    partitions: Option<Box<[u64]>>,
     /// What `HAMMING` compares with the payloads of documents.
     payload: Option<Box<[u8]>>,
     next: u32,
@@ -90,6 +112,7 @@ impl Run {
             preparation,
             nearest: None,
             only: None,
+            partitions: None,
             payload: None,
             next: 0,
             pin: None,
@@ -101,6 +124,13 @@ impl Run {
         let mut only: Vec<u32> = documents.into_iter().map(|DocNumber(doc)| doc).collect();
         only.sort_unstable();
         self.only = Some(only);
+    }
+
+    /// Leaves out documents whose [locators](Locator) name other partitions than these.
+    pub fn only_partitions(&mut self, partitions: impl IntoIterator<Item = usize>) {
+        let mut bits = vec![0; (Locator(u64::MAX).partition() + 1) / 64];
+        partitions.into_iter().for_each(|one| bits[one / 64] |= 1 << (one % 64));
+        self.partitions = Some(bits.into());
     }
 
     /// Sets the `PAYLOAD` with which `HAMMING` compares those of documents.
@@ -155,10 +185,7 @@ impl Run {
         }
         if let Stage::Accept(docs) = &mut self.stage {
             let mut docs = std::mem::take(docs);
-            let has_more = self.read(index, budget, |_, doc| {
-                docs.insert(doc);
-                true
-            });
+            let has_more = self.read(index, budget, &mut Found::Accepted(&mut docs));
             if has_more {
                 self.stage = Stage::Accept(docs);
                 return true;
@@ -181,14 +208,8 @@ impl Run {
             (self.stage, self.next) = (Stage::Read, 0);
         }
         if let Stage::Read = self.stage {
-            let columns = std::mem::take(&mut self.columns);
-            let first = batch.rows.len();
-            let has_more = self.read(index, budget, |read, doc| {
-                read.add(&columns, doc, batch);
-                batch.rows.len() - first < BATCH_ROWS
-            });
-            self.columns = columns;
-            if has_more {
+            let until = batch.rows.len() + BATCH_ROWS;
+            if self.read(index, budget, &mut Found::Rows { batch, until }) {
                 return true;
             }
             self.stage = Stage::Done;
@@ -218,102 +239,28 @@ impl Run {
         Stage::Nearest(VectorSearch::new(&nearest.vector, wanted, accepted))
     }
 
-    /// Calls for each document that fits, until it returns false or the budget ends. Says whether there
-    /// may be more.
-    fn read(
-        &mut self,
-        index: &Index,
-        budget: &mut u32,
-        mut each: impl FnMut(&Read<'_>, u32) -> bool,
-    ) -> bool {
+    /// Reads documents that fit, until there are enough or the budget ends. Says whether there may be more.
+    fn read(&mut self, index: &Index, budget: &mut u32, found: &mut Found<'_>) -> bool {
         let Some(root) = &self.query.root else { return false };
-        let prepared = self.preparation.done();
-        let cursor = Builder::new(index, &self.query, prepared).cursor(root);
+        let (prepared, nearest) = (self.preparation.done(), self.nearest.as_deref());
+        let scorer = self.scorer.filter(|_| matches!(found, Found::Rows { .. }));
         let pin = self.pin.as_ref();
-        let end = pin.map_or(index.documents.end(), |pin| pin.end);
-        let scoring = self.scorer.map(|scorer| Scoring::new(scorer, &index.documents));
-        let nearest = self.nearest.as_deref();
-        let payload = self.payload.as_deref();
-        let mut read = Read { index, cursor, scoring, nearest, prepared, payload };
-        let only = self.only.as_deref();
-        let has_few = nearest.is_some() || only.is_some();
-        loop {
-            let Some(next) = next_among(nearest, only, self.next) else { return false };
-            self.next = next;
-            match read.cursor.seek(self.next, end, budget) {
-                Step::End => return false,
-                Step::At(doc) if doc >= end => return false,
-                Step::Rest(next) => {
-                    self.next = next;
-                    return true;
-                }
-                Step::At(doc) if has_few && doc != self.next => self.next = doc,
-                Step::At(doc) => {
-                    self.next = doc + 1;
-                    if index.documents.sees(pin, doc) && !each(&read, doc) {
-                        return true;
-                    }
-                }
-            }
-            if *budget == 0 {
-                return true;
-            }
-        }
-    }
-}
-
-/// The next document that can be in the answer. What is near is also among those that may be.
-fn next_among(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
-    match (nearest, only) {
-        (Some(near), _) => near.get(near.partition_point(|near| near.0 < from)).map(|near| near.0),
-        (None, Some(only)) => only.get(only.partition_point(|doc| *doc < from)).copied(),
-        (None, None) => Some(from),
-    }
-}
-
-/// What is needed to describe a document that was found.
-struct Read<'i> {
-    index: &'i Index,
-    cursor: Cursor<'i>,
-    scoring: Option<Scoring>,
-    nearest: Option<&'i [(u32, f64)]>,
-    prepared: &'i [Prepared],
-    payload: Option<&'i [u8]>,
-}
-
-impl Read<'_> {
-    /// Adds a row for a document.
-    fn add(&self, columns: &[Column], doc: u32, batch: &mut Batch) {
-        let documents = &self.index.documents;
-        let score = match (self.payload, &self.scoring) {
-            (Some(payload), _) => self.index.likeness(doc, payload),
-            (None, Some(scoring)) => scoring.score(&self.cursor, doc, documents.weights(doc)),
-            (None, None) => 0.0,
+        let mut read = Read {
+            index,
+            cursor: Builder::new(index, &self.query, prepared).cursor(root),
+            scoring: scorer.map(|scorer| Scoring::new(scorer, &index.documents)),
+            columns: &self.columns,
+            nearest,
+            only: self.only.as_deref(),
+            partitions: self.partitions.as_deref(),
+            prepared,
+            payload: self.payload.as_deref(),
+            pin,
         };
-        batch.rows.push((documents.locator(doc), score));
-        for column in columns {
-            batch.values.push(match column {
-                Column::Field(field) => self.index.value(*field, doc, true),
-                Column::Written(field) => self.index.value(*field, doc, false),
-                Column::Score => Value::Number(score),
-                Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
-                    Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
-                }),
-                Column::Distance(None) => distance(self.nearest, doc),
-                Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
-                    Some(Prepared::Near(near)) => distance(Some(near), doc),
-                    _ => Value::Null,
-                },
-                Column::Load => Value::Null,
-            });
-        }
+        let next = read.from(self.next, budget, found);
+        self.next = next.unwrap_or(self.next);
+        next.is_some()
     }
-}
-
-fn distance(near: Option<&[(u32, f64)]>, doc: u32) -> Value {
-    let Some(near) = near else { return Value::Null };
-    let found = near.binary_search_by_key(&doc, |(doc, _)| *doc);
-    found.map_or(Value::Null, |at| Value::Number(near[at].1))
 }
 
 /// Where the values for a name come from.
@@ -341,44 +288,11 @@ impl Index {
         Some(&self.fields[self.definition.field(name)?].columns)
     }
 
-    /// How much a document's payload is like this one: less for each bit that differs.
-    fn likeness(&self, doc: u32, payload: &[u8]) -> f64 {
-        let own = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
-        let Some(own) = own.filter(|own| own.len() == payload.len()) else { return 0.0 };
-        let different = own.iter().zip(payload).map(|(a, b)| (a ^ b).count_ones());
-        1.0 / (1.0 + f64::from(different.sum::<u32>()))
-    }
-
     /// Whether it knows a field's values as they are shown.
     fn has_values(&self, field: usize) -> bool {
         matches!(
             self.fields[field].columns,
             Columns::Text(Some(_)) | Columns::Tag(_) | Columns::Numeric(_)
         )
-    }
-
-    /// A document's value: as it is sorted, or as it was written.
-    fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
-        let definition = &self.definition.fields[field];
-        let lower = is_sorted && definition.sortable && !definition.unnormalized;
-        let text = match &self.fields[field].columns {
-            Columns::Numeric(numbers) => {
-                return numbers.get(doc).map_or(Value::Null, Value::Number);
-            }
-            Columns::Text(Some(column)) => column.get(doc),
-            Columns::Tag(tags) => tags.get(doc),
-            Columns::Text(None) | Columns::Geo(_) | Columns::Shape(_) | Columns::Vector(_) => None,
-        };
-        let Some(text) = text else { return Value::Null };
-        // JSON documents can have several tags. The first stands for all, as in Redis's older dialects.
-        let first = match self.definition.key_type {
-            KeyType::Json => values_of(text).next().unwrap_or_default(),
-            KeyType::Hash => text,
-        };
-        let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
-        if lower && !first.iter().all(is_lower) {
-            return Value::text(String::from_utf8_lossy(first).to_lowercase());
-        }
-        if first.len() == text.len() { Value::Text(text.clone()) } else { Value::text(first) }
     }
 }

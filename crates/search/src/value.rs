@@ -33,6 +33,7 @@ impl Value {
     }
 
     /// A number, or a text that is one.
+    #[inline]
     pub fn number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),

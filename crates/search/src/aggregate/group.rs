@@ -1,5 +1,7 @@
 //! `GROUPBY`
 
+use std::sync::Arc;
+
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
@@ -11,6 +13,9 @@ use crate::value::Value;
 /// The most groups to which one row belongs, if its values are lists.
 const GROUPS_OF_ROW_MAX: usize = 10_000;
 
+/// How many groups are remembered by an address.
+const RECENT: usize = 1024;
+
 /// Rows with the same values, and what the reducers know of them.
 #[derive(Debug)]
 pub(super) struct Grouping {
@@ -20,6 +25,8 @@ pub(super) struct Grouping {
     width: usize,
     hasher: FixedState,
     numbers: HashTable<u32>,
+    /// Groups by the address of their text, as far as they have not pushed each other out.
+    recent: Box<[u32; RECENT]>,
     pub(super) groups: Vec<Group>,
     /// The groups that have been given away.
     pub(super) given: usize,
@@ -43,6 +50,7 @@ impl Grouping {
             width: 0,
             hasher: FixedState::with_seed(seed),
             numbers: HashTable::new(),
+            recent: Box::new([0; RECENT]),
             groups: Vec::new(),
             given: 0,
             bytes: 0,
@@ -56,15 +64,20 @@ impl Grouping {
     }
 
     /// Takes a row into its group. With a list it belongs to a group for each of its values.
-    pub(super) fn add(&mut self, row: &Row) -> Result<(), SearchError> {
-        let is_list = |place: &usize| matches!(row.values[*place], Value::List(_));
-        if !self.keys.iter().any(is_list) {
-            self.add_to(None, row);
-            return Ok(());
+    #[inline]
+    pub(super) fn add(&mut self, row: &[Value]) -> Result<(), SearchError> {
+        let is_list = |place: &usize| matches!(row[*place], Value::List(_));
+        if self.keys.iter().any(is_list) {
+            return self.add_to_several(row);
         }
+        self.add_to(None, row);
+        Ok(())
+    }
+
+    fn add_to_several(&mut self, row: &[Value]) -> Result<(), SearchError> {
         let mut groups: Vec<Vec<Value>> = vec![Vec::new()];
         for place in &self.keys {
-            let value = &row.values[*place];
+            let value = &row[*place];
             let values =
                 if let Value::List(values) = value { values } else { std::slice::from_ref(value) };
             if groups.len() * values.len() > GROUPS_OF_ROW_MAX {
@@ -83,16 +96,37 @@ impl Grouping {
     }
 
     /// Takes a row into the group with these values, or with its own.
-    fn add_to(&mut self, keys: Option<&[Value]>, row: &Row) {
-        let places = std::mem::take(&mut self.keys);
-        let number = match keys {
-            Some(keys) => self.group_of(places.len(), |number| &keys[number]),
-            None => self.group_of(places.len(), |number| &row.values[places[number]]),
+    #[inline]
+    fn add_to(&mut self, keys: Option<&[Value]>, row: &[Value]) {
+        let number = match (keys, &self.keys[..]) {
+            (Some(keys), _) => self.group_of(keys.len(), |number| &keys[number]),
+            (None, &[place]) => self.group_of_one(&row[place]),
+            (None, _) => {
+                let places = std::mem::take(&mut self.keys);
+                let number = self.group_of(places.len(), |number| &row[places[number]]);
+                self.keys = places;
+                number
+            }
         };
-        self.keys = places;
         for (reducer, state) in self.reducers.iter().zip(&mut self.groups[number].states) {
             self.bytes += reducer.add(state, row);
         }
+    }
+
+    /// The number of the group with this one value. The texts of a column are shared, so most are known by their address.
+    #[inline]
+    fn group_of_one(&mut self, key: &Value) -> usize {
+        let Value::Text(text) = key else { return self.group_of(1, |_| key) };
+        let mixed = (text.as_ptr().addr() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let place = (mixed >> (u64::BITS - RECENT.ilog2())) as usize;
+        let recent = self.recent[place] as usize;
+        let known = self.groups.get(recent).and_then(|group| group.keys.first());
+        if matches!(known, Some(Value::Text(known)) if Arc::ptr_eq(known, text)) {
+            return recent;
+        }
+        let number = self.group_of(1, |_| key);
+        self.recent[place] = number as u32;
+        number
     }
 
     /// The number of the group with these values, which may be a new one.

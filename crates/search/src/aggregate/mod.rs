@@ -140,6 +140,21 @@ impl Aggregation {
     /// # Errors
     /// When an expression cannot be evaluated, or too much memory would be needed.
     pub fn add(&mut self, batch: &mut Batch) -> Result<(), SearchError> {
+        if let Some(Step::Group(grouping)) = self.steps.first_mut()
+            && self.sources.iter().map(|source| source.place).eq(0..self.width)
+        {
+            // The rows are as the groups want them, and need not be taken apart.
+            let width = self.width;
+            for row in 0..batch.rows.len() {
+                grouping.add(&batch.values[row * width..][..width])?;
+                if grouping.bytes() > self.bytes_max {
+                    break;
+                }
+            }
+            batch.rows.clear();
+            batch.values.clear();
+            return self.check_bytes();
+        }
         let mut values = batch.values.drain(..);
         for (locator, score) in batch.rows.drain(..) {
             let mut row = std::mem::take(&mut self.row);
@@ -154,6 +169,21 @@ impl Aggregation {
             result?;
         }
         Ok(())
+    }
+
+    /// How many rows there were before a `LIMIT` cut them off, by which clients count pages. `None` if none did, or
+    /// if nobody has seen them all. To be asked when rows come out.
+    pub fn total(&self) -> Option<u64> {
+        let mut is_cut = false;
+        for step in self.steps.iter().rev() {
+            match step {
+                Step::Limit { .. } => is_cut = true,
+                Step::Sort(sorter) => return Some(sorter.added()),
+                Step::Group(grouping) => return is_cut.then_some(grouping.groups.len() as u64),
+                Step::Filter(_) | Step::Apply(..) => {}
+            }
+        }
+        None
     }
 
     /// Whether more rows could change the answer.
@@ -222,7 +252,7 @@ impl Aggregation {
                     *left -= 1;
                 }
                 Step::Group(grouping) => {
-                    grouping.add(row)?;
+                    grouping.add(&row.values)?;
                     return self.check_bytes();
                 }
                 Step::Sort(sorter) => {

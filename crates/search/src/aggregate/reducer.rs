@@ -6,7 +6,6 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::row::Row;
 use crate::value::Value;
 
 /// The most values of a `RANDOM_SAMPLE`.
@@ -82,8 +81,9 @@ impl Reducer {
     }
 
     /// Takes a row into account. Tells how many bytes more the state takes.
-    pub(super) fn add(&self, state: &mut State, row: &Row) -> usize {
-        let value = row.values.get(self.place).unwrap_or(&Value::Null);
+    #[inline]
+    pub(super) fn add(&self, state: &mut State, row: &[Value]) -> usize {
+        let value = row.get(self.place).unwrap_or(&Value::Null);
         match state {
             State::Count(count) => {
                 *count += 1;
@@ -127,9 +127,9 @@ impl Reducer {
         0
     }
 
-    fn add_first(&self, first: &mut Option<(Value, Value)>, value: &Value, row: &Row) -> usize {
+    fn add_first(&self, first: &mut Option<(Value, Value)>, value: &Value, row: &[Value]) -> usize {
         let ReducerKind::First(by) = self.kind else { return 0 };
-        let rank = by.map_or(&Value::Null, |(place, _)| &row.values[place]);
+        let rank = by.map_or(&Value::Null, |(place, _)| &row[place]);
         self.take_first(first, value, rank);
         0
     }

@@ -122,6 +122,16 @@ impl Sorter {
         self.kept.push(Ranked { row, number: self.added, order: self.order.clone() });
     }
 
+    /// Whether it keeps as many rows as it may, and the last of them.
+    pub(crate) fn last(&self) -> (bool, Option<&Row>) {
+        (self.kept.len() >= self.limit, self.kept.peek().map(|last| &last.row))
+    }
+
+    /// What the rows are sorted by first.
+    pub(crate) fn first_key(&self) -> Option<SortKey> {
+        self.order.keys.first().copied()
+    }
+
     /// How many rows were added, with those that were not kept.
     pub(crate) fn added(&self) -> u64 {
         self.added

@@ -56,6 +56,7 @@ const _: () = assert!(size_of::<Point>() == 12);
 
 impl NumericField {
     /// A document's number, the first if it has several.
+    #[inline]
     pub(crate) fn get(&self, doc: u32) -> Option<f64> {
         self.column.get(doc).copied().filter(|value| !value.is_nan())
     }
@@ -77,6 +78,24 @@ impl NumericField {
         match self.column.get(doc) {
             Some(&value) if range.contains(value) => true,
             _ => !self.lists.is_empty() && self.all(doc).any(|value| range.contains(value)),
+        }
+    }
+
+    /// Sets a bit for each document with a number in this range. The first bit is that of `base`, a multiple of 64.
+    pub(crate) fn mark(&self, range: &Range, base: u32, marks: &mut [u64]) {
+        let min = if range.with_min { range.min } else { range.min.next_up() };
+        let max = if range.with_max { range.max } else { range.max.next_down() };
+        // Nothing lies beyond infinity.
+        if !range.contains(min) || !range.contains(max) {
+            return;
+        }
+        for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
+            *word = bits_between(self.column.from(first), min, max);
+        }
+        let end = base.saturating_add(marks.len() as u32 * 64);
+        for (doc, values) in self.lists.range(base..end) {
+            let fits = values.iter().any(|value| range.contains(*value));
+            marks[(doc - base) as usize / 64] |= u64::from(fits) << (doc % 64);
         }
     }
 
@@ -121,6 +140,16 @@ impl NumericField {
         // A node of the map has eleven places, of which two thirds are in use.
         let lists = self.lists.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
         self.column.heap_bytes() + self.points.heap_bytes() + lists
+    }
+}
+
+/// A bit for each of the first 64 values: whether it lies between these two, or is one of them.
+fn bits_between(values: &[f64], min: f64, max: f64) -> u64 {
+    let bit = |(at, value): (usize, &f64)| u64::from((min <= *value) & (*value <= max)) << at;
+    match values.first_chunk::<64>() {
+        // Of a known length, so that several are compared at once.
+        Some(values) => values.iter().enumerate().map(bit).sum(),
+        None => values.iter().enumerate().map(bit).sum(),
     }
 }
 

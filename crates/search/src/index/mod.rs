@@ -41,8 +41,6 @@ pub struct Index {
     seed: u64,
     failures: Failures,
     sweep: Option<(RoaringBitmap, SweepPlace)>,
-    /// Documents that nobody sees any more. Their fields go one after the other.
-    leaving: Vec<u32>,
 }
 
 /// What is known of a field.
@@ -99,7 +97,6 @@ impl Index {
             seed,
             failures: Failures::default(),
             sweep: None,
-            leaving: Vec::new(),
         };
         index.add_columns();
         index.payloads = index.definition.payload_field.is_some().then(|| StringColumn::new(seed));
@@ -294,12 +291,14 @@ impl Index {
     /// A step of the budget is about a posting. A vector counts as many as linking it takes time.
     pub fn work(&mut self, budget: u32) -> bool {
         const VECTOR_STEPS: u32 = 10_000;
+        const RELEASED_TOGETHER: u32 = 16;
         let mut budget = budget.max(1);
-        self.leaving.extend(self.documents.release());
-        while let Some(doc) = self.leaving.pop() {
-            self.clear_fields(doc);
-            self.documents.bury(doc);
-            budget = budget.saturating_sub(self.fields.len() as u32);
+        while let Some(released) = self.documents.release(RELEASED_TOGETHER) {
+            for doc in released {
+                self.clear_fields(doc);
+                self.documents.bury(doc);
+            }
+            budget = budget.saturating_sub(RELEASED_TOGETHER * self.fields.len().max(1) as u32);
             if budget == 0 {
                 return true;
             }
@@ -362,8 +361,11 @@ impl Index {
         own.unwrap_or(self.definition.language)
     }
 
-    /// A hash of all that becomes words.
+    /// A hash of all that becomes words. It is 0 if nothing can.
     fn fingerprint(&self, contents: &[Content<'_>], language: Language) -> u64 {
+        if !self.definition.fields.iter().any(|field| matches!(field.kind, FieldKind::Text(_))) {
+            return 0;
+        }
         let mut hasher = FixedState::with_seed(self.seed).build_hasher();
         hasher.write_u8(language as u8);
         for (field, content) in self.definition.fields.iter().zip(contents) {

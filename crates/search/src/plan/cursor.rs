@@ -61,7 +61,7 @@ pub(super) enum Source<'i> {
 }
 
 impl Source<'_> {
-    fn fits(&self, doc: u32) -> bool {
+    pub(super) fn fits(&self, doc: u32) -> bool {
         match self {
             Source::Numeric(field, range) => field.fits(doc, range),
             Source::Geo(field, area) => field.fits(doc, area),

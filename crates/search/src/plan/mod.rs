@@ -8,9 +8,11 @@ mod cursor;
 mod positions;
 mod prepare;
 mod score;
+mod window;
 
 pub(crate) use build::Builder;
 pub(crate) use cursor::{Cursor, Step};
 pub(crate) use prepare::{Preparation, Prepared, by_number};
 pub use score::Scorer;
 pub(crate) use score::{Scoring, rarity};
+pub(crate) use window::{WINDOW, Window, marked};

@@ -120,13 +120,44 @@ impl Scoring {
             Scorer::Tfidf => words() * own / f64::from(weights.frequency_max.max(1)) / near(),
             Scorer::TfidfDocNorm => words() * own / f64::from(weights.length.max(1)) / near(),
             Scorer::Bm25 => words() * own / near(),
-            _ if self.is_bent => (words() * own / BEND).tanh(),
-            Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => words() * own,
+            Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
+                self.of_sum(words(), weights)
+            }
             Scorer::DisMax => words(),
             Scorer::DocScore => own,
             // Payloads are compared elsewhere. A query without one says nothing.
             Scorer::Hamming => 0.0,
         }
+    }
+
+    /// Whether scores come from [a sum](Scoring::of_sum) over the parts of the query, wherever the words stand.
+    pub(super) fn is_a_sum(&self) -> bool {
+        self.scorer == Scorer::Bm25Std
+    }
+
+    /// `BM25STD`: the score of a document for which the words of the query say so much.
+    #[inline]
+    pub(super) fn of_sum(&self, sum: f64, weights: &Weights) -> f64 {
+        let score = sum * f64::from(weights.score);
+        if self.is_bent { (score / BEND).tanh() } else { score }
+    }
+
+    /// `BM25STD`: what a term says for a document.
+    #[inline]
+    pub(super) fn of_term(
+        &self,
+        frequency: f64,
+        rarity: Rarity,
+        weight: f64,
+        own: &Weights,
+    ) -> f64 {
+        weight * rarity.smooth * self.saturated(frequency, own)
+    }
+
+    /// `BM25STD`: what `*` says for a document.
+    #[inline]
+    pub(super) fn of_any(&self, weights: &Weights) -> f64 {
+        self.saturated(1.0, weights)
     }
 
     /// How that score comes about: a line for each part. Its own parts follow, with one more space in front.
@@ -249,7 +280,7 @@ impl Scoring {
             }
             Kind::Optional(cursor) => self.words(cursor, doc, weights),
             Kind::Nothing | Kind::Not(_) => 0.0,
-            Kind::All if self.scorer == Scorer::Bm25Std => self.saturated(1.0, weights),
+            Kind::All if self.scorer == Scorer::Bm25Std => self.of_any(weights),
             // Numbers, places and the like are there or not.
             _ if self.scorer == Scorer::Bm25Std => 0.0,
             _ if self.scorer == Scorer::Bm25 => {
@@ -268,13 +299,14 @@ impl Scoring {
                 rarity.steps * frequency / (frequency + held_back)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                weight * rarity.smooth * self.saturated(frequency, weights)
+                self.of_term(frequency, rarity, weight, weights)
             }
             Scorer::DisMax => weight * frequency,
             Scorer::DocScore | Scorer::Hamming => 0.0,
         }
     }
 
+    #[inline]
     fn saturated(&self, frequency: f64, weights: &Weights) -> f64 {
         let held_back =
             SATURATION * (1.0 - LENGTH_WEIGHT) + self.by_length * f64::from(weights.length);

@@ -111,7 +111,7 @@ impl SearchRequest {
         let columns = self.columns();
         let names: Vec<&[u8]> = columns.iter().map(|name| &**name).collect();
         // Nobody sees the scores of sorted documents, unless he asks.
-        let needs_scores = self.sort_by.is_none() || self.options.with_scores;
+        let needs_scores = self.count > 0 && (self.sort_by.is_none() || self.options.with_scores);
         let scorer = needs_scores.then_some(self.options.scorer);
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
         self.options.payload.iter().for_each(|payload| run.set_payload(payload));

@@ -30,6 +30,13 @@ impl<T> Pieces<T> {
         piece.get(number as usize & ((1 << Self::BITS) - 1))
     }
 
+    /// The items from this number on, as far as they lie in one piece.
+    pub(crate) fn from(&self, number: u32) -> &[T] {
+        let piece = self.pieces.get((number >> Self::BITS) as usize);
+        let at = number as usize & ((1 << Self::BITS) - 1);
+        piece.and_then(|piece| piece.get(at..)).unwrap_or_default()
+    }
+
     pub(crate) fn get_mut(&mut self, number: u32) -> Option<&mut T> {
         let piece = self.pieces.get_mut((number >> Self::BITS) as usize)?;
         piece.get_mut(number as usize & ((1 << Self::BITS) - 1))
@@ -48,6 +55,16 @@ impl<T> Pieces<T> {
             self.push(empty());
         }
         self.get_mut(number).expect("it was just added")
+    }
+
+    /// Sets an item of a vector in which those behind the end count as `usual`. These take no memory.
+    pub(crate) fn set_sparse(&mut self, number: u32, item: T, usual: T)
+    where
+        T: Copy + PartialEq,
+    {
+        if item != usual || (number as usize) < self.len() {
+            *self.entry(number, || usual) = item;
+        }
     }
 
     /// Bytes behind it, but not behind its items.

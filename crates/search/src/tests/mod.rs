@@ -3,6 +3,7 @@
 mod parts;
 mod sizes;
 mod slices;
+mod windows;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

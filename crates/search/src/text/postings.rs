@@ -8,12 +8,17 @@
 //! ```
 //! All are numbers of 7 bits a byte. Positions count from the one before.
 
+use std::ops::Range;
+
 use roaring::RoaringBitmap;
 
 use crate::store::vec_bytes;
 
 /// Documents of a block.
 const BLOCK_MAX: u16 = 128;
+
+/// Bytes that an entry has at most, unless the word is in the document very often.
+const ENTRY_BYTES_LIKELY: usize = 8;
 
 const SAME_SHAPE: u64 = 1;
 const ONE_POSITION: u64 = 2;
@@ -175,6 +180,10 @@ impl Block {
         let before = vec_bytes(&self.bytes);
         let first =
             (self.count > 0).then(|| read_entry(&mut &self.bytes[..], self.first, None).posting);
+        // Most blocks never become full, and one that doubles would be a quarter empty.
+        if self.bytes.capacity() - self.bytes.len() < ENTRY_BYTES_LIKELY {
+            self.bytes.reserve_exact(ENTRY_BYTES_LIKELY.max(self.bytes.len() / 4));
+        }
         write_entry(&mut self.bytes, self.last, first, entry);
         self.last = entry.posting.doc;
         self.count += 1;
@@ -236,6 +245,28 @@ impl<'i> Reader<'i> {
         None
     }
 
+    /// Calls for the postings of these documents, and stands behind them then.
+    #[inline]
+    pub(crate) fn each(&mut self, docs: Range<u32>, mut each: impl FnMut(&Posting)) {
+        self.seek(docs.start);
+        while let Some(mut entry) = self.current {
+            let (mut rest, first) = (self.rest, self.first);
+            loop {
+                if entry.posting.doc >= docs.end {
+                    (self.current, self.rest) = (Some(entry), rest);
+                    return;
+                }
+                each(&entry.posting);
+                if rest.is_empty() {
+                    break;
+                }
+                entry = read_entry(&mut rest, entry.posting.doc, first);
+            }
+            self.blocks = &self.blocks[1..];
+            self.open();
+        }
+    }
+
     /// Begins the first of its blocks.
     fn open(&mut self) {
         self.current = self.blocks.first().map(|block| {
@@ -247,7 +278,7 @@ impl<'i> Reader<'i> {
 }
 
 /// Reads an entry. `first` is the block's first one, if there are others.
-#[inline]
+#[inline(always)]
 fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> Entry<'b> {
     let head = read_number(input);
     let doc = last + (head >> 2) as u32;
@@ -296,6 +327,7 @@ fn read_number(input: &mut &[u8]) -> u64 {
     }
 }
 
+#[inline]
 fn read_long_number(input: &mut &[u8]) -> u64 {
     let (mut number, mut shift) = (0, 0);
     while let Some((&byte, rest)) = input.split_first() {
@@ -318,6 +350,7 @@ fn write_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Bits of fields. The first six are in one byte, which is enough for nearly all indexes.
+#[inline]
 fn read_fields(input: &mut &[u8]) -> u128 {
     let low = read_number(input);
     let mut fields = u128::from(low >> 1);

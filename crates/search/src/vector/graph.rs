@@ -1,7 +1,7 @@
 //! The graph that finds near vectors: a navigable small world in layers (HNSW).
 //!
-//! Every row is in layer 0 and has links to rows near it. A quarter of the rows of each layer are in the
-//! next one too, where links reach farther. A search walks down from the row where the graph is entered,
+//! Every row is in layer 0 and has links to rows near it. A few rows of each layer
+//! are in the next layer too, where links reach farther. A search walks down from the row where the graph is entered,
 //! and at the bottom keeps the best that it has seen.
 //!
 //! **Invariant:** links go both ways, so a row that is removed knows all that know it.
@@ -21,6 +21,15 @@ const RECONNECTED_TOGETHER: usize = 64;
 /// How far rows are from each other.
 pub(super) trait Space {
     fn between(&self, a: u32, b: u32) -> f64;
+    /// How far rows are from this one.
+    fn target_at(&self, row: u32) -> Box<dyn Target + '_>;
+}
+
+/// How far rows are from what is looked for.
+pub(super) trait Target {
+    fn distance(&self, row: u32) -> f64;
+    /// Replaces `out` by these rows with their distances. That is quicker than one by one.
+    fn distances(&self, rows: &[u32], out: &mut Vec<Near>);
 }
 
 /// Links between rows.
@@ -47,6 +56,19 @@ impl Visited {
         let is_new = *word & bit == 0;
         *word |= bit;
         is_new
+    }
+
+    /// Marks these rows. Replaces `new` by those that were not.
+    #[inline]
+    fn add_new(&mut self, rows: &[u32], new: &mut Vec<u32>) {
+        // Without a branch: nobody can guess which are new.
+        new.resize(rows.len(), 0);
+        let mut count = 0;
+        for &row in rows {
+            new[count] = row;
+            count += usize::from(self.insert(row));
+        }
+        new.truncate(count);
     }
 }
 
@@ -124,24 +146,24 @@ impl Graph {
     /// the way, and looks at no more than `looks` closely: with few that are accepted it would see all.
     pub(super) fn search(
         &self,
-        distance: impl Fn(u32) -> f64,
+        target: &dyn Target,
         keep: usize,
         looks: &mut usize,
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Near> {
         let Some(entry) = self.entry else { return Vec::new() };
-        let start = self.descend(&distance, entry, 0);
-        self.search_layer(&distance, 0, &[start], keep, looks, accept)
+        let start = self.descend(target, entry, 0);
+        self.search_layer(target, 0, &[start], keep, looks, accept)
     }
 
     /// The best row of the layers above this one, by always going to the nearest neighbour.
-    fn descend(&self, distance: impl Fn(u32) -> f64, entry: u32, layer: usize) -> Near {
-        let near = |row: u32| Near { distance: distance(row), row };
-        let mut best = near(entry);
+    fn descend(&self, target: &dyn Target, entry: u32, layer: usize) -> Near {
+        let (mut best, mut nears) =
+            (Near { distance: target.distance(entry), row: entry }, Vec::new());
         for layer in (layer + 1..=self.level(entry)).rev() {
             loop {
-                let nearest = self.links(best.row, layer).iter().map(|row| near(*row)).min();
-                match nearest {
+                target.distances(self.links(best.row, layer), &mut nears);
+                match nears.iter().copied().min() {
                     Some(nearest) if nearest.distance < best.distance => best = nearest,
                     _ => break,
                 }
@@ -152,7 +174,7 @@ impl Graph {
 
     fn search_layer(
         &self,
-        distance: impl Fn(u32) -> f64,
+        target: &dyn Target,
         layer: usize,
         starts: &[Near],
         keep: usize,
@@ -161,6 +183,7 @@ impl Graph {
     ) -> Vec<Near> {
         let mut visited = Visited(vec![0; self.upper.len().div_ceil(64)]);
         let (mut open, mut best) = (BinaryHeap::new(), BinaryHeap::new());
+        let (mut new, mut nears) = (Vec::new(), Vec::new());
         for start in starts.iter().filter(|start| visited.insert(start.row)) {
             open.push(Reverse(*start));
             if accept(start.row) {
@@ -172,21 +195,18 @@ impl Graph {
             if (is_full && best.peek().is_some_and(|worst| from > *worst)) || *looks == 0 {
                 break;
             }
-            for &row in self.links(from.row, layer) {
-                if !visited.insert(row) {
-                    continue;
-                }
-                *looks = looks.saturating_sub(1);
-                let near = Near { distance: distance(row), row };
+            visited.add_new(self.links(from.row, layer), &mut new);
+            *looks = looks.saturating_sub(new.len());
+            target.distances(&new, &mut nears);
+            for &near in &nears {
                 if best.len() >= keep && best.peek().is_some_and(|worst| near > *worst) {
                     continue;
                 }
                 open.push(Reverse(near));
-                if accept(row) {
-                    best.push(near);
-                    if best.len() > keep {
-                        best.pop();
-                    }
+                match accept(near.row) {
+                    true if best.len() < keep => best.push(near),
+                    true => *best.peek_mut().expect("some are kept") = near,
+                    false => {}
                 }
             }
         }
@@ -210,12 +230,12 @@ impl Graph {
             return;
         };
         let top = level.min(self.level(entry));
-        let distance = |other: u32| space.between(row, other);
-        let mut starts = vec![self.descend(distance, entry, top)];
+        let target = space.target_at(row);
+        let mut starts = vec![self.descend(&*target, entry, top)];
         for layer in (0..=top).rev() {
             let mut looks = usize::MAX;
             let found =
-                self.search_layer(distance, layer, &starts, candidates, &mut looks, |_| true);
+                self.search_layer(&*target, layer, &starts, candidates, &mut looks, |_| true);
             for near in choose(space, &found, self.links_max) {
                 if self.has_room(near.row, layer) || self.make_room(space, near, row, layer) {
                     self.link(row, near.row, layer);
@@ -231,11 +251,13 @@ impl Graph {
         }
     }
 
-    /// In how many layers above the lowest a row is: from its number, so that runs can be repeated.
+    /// In how many layers above the lowest a row is: from its number, so that runs can be repeated. With 16
+    /// links, each layer has a 16th of the rows of the one below.
     fn new_level(&self, row: u32) -> usize {
         let mixed = (u64::from(row) ^ self.seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        ((mixed ^ mixed >> 32).trailing_zeros() / 2).min(LEVEL_MAX) as usize
+        ((mixed ^ mixed >> 32).trailing_zeros() / self.links_max.max(4).ilog2()).min(LEVEL_MAX)
+            as usize
     }
 
     /// Takes a link away from a row that has no room for the new one, if the new one is worth it: the

@@ -38,8 +38,15 @@ macro_rules! sum {
                     sums[lane] += step(a[lane], b[lane]);
                 }
             }
-            for (lane, (a, b)) in a_rest.iter().zip(b_rest).enumerate() {
-                sums[lane] += step(*a, *b);
+            // Apart, so that the others can stay in registers.
+            if !a_rest.is_empty() {
+                let mut rest = [0 as $number; LANES];
+                for (rest, (a, b)) in rest.iter_mut().zip(a_rest.iter().zip(b_rest)) {
+                    *rest = step(*a, *b);
+                }
+                for lane in 0..LANES {
+                    sums[lane] += rest[lane];
+                }
             }
             let mut width = LANES / 2;
             while width > 0 {

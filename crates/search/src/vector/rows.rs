@@ -7,37 +7,38 @@ const PIECE_BYTES: usize = 1 << 18;
 #[derive(Debug, Clone)]
 pub(super) struct Rows<T> {
     width: usize,
-    per_piece: usize,
+    /// How many bits of a number say where the row is in its piece.
+    bits: u32,
     pieces: Vec<Vec<T>>,
 }
 
 impl<T: Copy> Rows<T> {
     pub(super) fn new(width: usize) -> Rows<T> {
-        let per_piece = (PIECE_BYTES / (width * size_of::<T>())).max(1);
-        Rows { width, per_piece, pieces: Vec::new() }
+        let bits = (PIECE_BYTES / (width * size_of::<T>())).max(1).ilog2();
+        Rows { width, bits, pieces: Vec::new() }
     }
 
     pub(super) fn len(&self) -> usize {
-        let full = self.pieces.len().saturating_sub(1) * self.per_piece;
+        let full = self.pieces.len().saturating_sub(1) << self.bits;
         full + self.pieces.last().map_or(0, |piece| piece.len() / self.width)
     }
 
     #[inline]
     pub(super) fn row(&self, number: u32) -> &[T] {
         let number = number as usize;
-        let start = number % self.per_piece * self.width;
-        &self.pieces[number / self.per_piece][start..start + self.width]
+        let start = (number & ((1 << self.bits) - 1)) * self.width;
+        &self.pieces[number >> self.bits][start..start + self.width]
     }
 
     pub(super) fn row_mut(&mut self, number: u32) -> &mut [T] {
         let number = number as usize;
-        let start = number % self.per_piece * self.width;
-        &mut self.pieces[number / self.per_piece][start..start + self.width]
+        let start = (number & ((1 << self.bits) - 1)) * self.width;
+        &mut self.pieces[number >> self.bits][start..start + self.width]
     }
 
     pub(super) fn push(&mut self, row: &[T]) {
         assert_eq!(row.len(), self.width, "all rows are equally long");
-        if self.len().is_multiple_of(self.per_piece) {
+        if self.len().is_multiple_of(1 << self.bits) {
             self.pieces.push(Vec::new());
         }
         self.pieces.last_mut().expect("there is one now").extend_from_slice(row);

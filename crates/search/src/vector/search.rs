@@ -4,6 +4,7 @@ use std::collections::BinaryHeap;
 
 use roaring::RoaringBitmap;
 
+use super::graph::Target;
 use super::{NONE, Near, VectorField};
 
 /// Vectors that the graph may look at for one search. Beyond, all are looked at in stretches instead.
@@ -68,6 +69,8 @@ impl PartialOrd for Kept {
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Begin,
+    /// The first row outside the graph that was not looked at. The graph comes after them.
+    Unlinked(u32),
     /// The first row that was not looked at.
     Row(u32),
     /// The first accepted document that was not looked at.
@@ -83,43 +86,63 @@ impl VectorSearch {
 
     /// Looks at about so many vectors. Says whether it is done.
     pub(crate) fn run(&mut self, field: &VectorField, budget: &mut u32) -> bool {
-        let distance = field.vectors.distances(&self.vector);
+        let target = field.vectors.target(&self.vector);
+        let target = &*target;
         if let Next::Begin = self.next {
             self.next = self.first_step(field);
-            if let (Next::Begin, Some(found)) = (self.next, self.ask_graph(field, &distance)) {
-                self.found = found.into_iter().map(Kept).collect();
-                for &row in &field.unlinked {
-                    self.look(field, &distance, row);
-                }
+        }
+        // These first: one that is linked meanwhile is in the graph when that is asked.
+        if let Next::Unlinked(first) = self.next {
+            let rows = field.unlinked.range(first..).copied();
+            if let Some(row) = self.look_at(field, target, rows, budget) {
+                self.next = Next::Unlinked(row);
+                return false;
+            }
+            if let Some(found) = self.ask_graph(field, target) {
+                let mut known: Vec<u32> = self.found.iter().map(|Kept(near)| near.row).collect();
+                known.sort_unstable();
+                let new = found.into_iter().filter(|near| known.binary_search(&near.row).is_err());
+                new.for_each(|near| self.keep(near));
                 return true;
             }
-            if let Next::Begin = self.next {
-                self.next = Next::Row(0);
-            }
+            self.found.clear();
+            self.next = Next::Row(0);
         }
-        if let Next::Doc(first) = self.next {
-            let Accepted::These(docs) = self.accepted.clone() else { return true };
-            for doc in docs.range(first..) {
-                if *budget == 0 {
-                    self.next = Next::Doc(doc);
-                    return false;
-                }
-                *budget -= 1;
-                if let Some(row) = field.row(doc) {
-                    self.look(field, &distance, row);
-                }
+        let rest = match (self.next, &self.accepted) {
+            (Next::Doc(first), Accepted::These(docs)) => {
+                let docs: Vec<u32> =
+                    docs.range(first..).take((*budget as usize).saturating_add(1)).collect();
+                let (now, later) = docs.split_at(docs.len().min(*budget as usize));
+                *budget -= now.len() as u32;
+                let rows = now.iter().filter_map(|doc| field.row(*doc));
+                rows.for_each(|row| self.look(field, target, row));
+                later.first().copied().map(Next::Doc)
             }
-        } else if let Next::Row(first) = self.next {
-            for row in first..field.docs.len() as u32 {
-                if *budget == 0 {
-                    self.next = Next::Row(row);
-                    return false;
-                }
-                *budget -= 1;
-                self.look(field, &distance, row);
+            (Next::Row(first), _) => {
+                self.look_at(field, target, first..field.docs.len() as u32, budget).map(Next::Row)
             }
+            _ => None,
+        };
+        self.next = rest.unwrap_or(self.next);
+        rest.is_none()
+    }
+
+    /// Looks at rows as long as the budget lasts. Gives the first that is left.
+    fn look_at(
+        &mut self,
+        field: &VectorField,
+        target: &dyn Target,
+        rows: impl Iterator<Item = u32>,
+        budget: &mut u32,
+    ) -> Option<u32> {
+        for row in rows {
+            if *budget == 0 {
+                return Some(row);
+            }
+            *budget -= 1;
+            self.look(field, target, row);
         }
-        true
+        None
     }
 
     /// What was found, nearest first, with distances. Documents that changed meanwhile may be among it.
@@ -131,7 +154,9 @@ impl VectorSearch {
 
     /// Few accepted documents are looked at directly: a graph would lead to many others.
     fn first_step(&self, field: &VectorField) -> Next {
-        let Accepted::These(docs) = &self.accepted else { return Next::Begin };
+        let Accepted::These(docs) = &self.accepted else {
+            return if field.hnsw().is_some() { Next::Unlinked(0) } else { Next::Row(0) };
+        };
         let len = docs.len() as usize;
         let Some((hnsw, _)) = field.hnsw() else { return Next::Doc(0) };
         let graph_looks = match self.wanted {
@@ -141,18 +166,18 @@ impl VectorSearch {
             }
             Wanted::Within { .. } => GRAPH_LOOKS_MAX,
         };
-        if len <= graph_looks { Next::Doc(0) } else { Next::Begin }
+        if len <= graph_looks { Next::Doc(0) } else { Next::Unlinked(0) }
     }
 
     /// What the graph finds, unless it would take too long.
-    fn ask_graph(&self, field: &VectorField, distance: &dyn Fn(u32) -> f64) -> Option<Vec<Near>> {
+    fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Near>> {
         let (hnsw, graph) = field.hnsw()?;
         let mut looks = GRAPH_LOOKS_MAX;
         let accept = |row: u32| self.accepted.has(field.docs[row as usize]);
         match self.wanted {
             Wanted::Nearest { count, candidates } => {
                 let keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
-                let mut found = graph.search(distance, keep, &mut looks, accept);
+                let mut found = graph.search(target, keep, &mut looks, accept);
                 found.truncate(count);
                 (looks > 0).then_some(found)
             }
@@ -160,7 +185,7 @@ impl VectorSearch {
                 let edge = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
                 let mut keep = hnsw.search_candidates.max(64);
                 loop {
-                    let mut found = graph.search(distance, keep, &mut looks, accept);
+                    let mut found = graph.search(target, keep, &mut looks, accept);
                     if looks == 0 {
                         return None;
                     }
@@ -174,11 +199,14 @@ impl VectorSearch {
         }
     }
 
-    fn look(&mut self, field: &VectorField, distance: &dyn Fn(u32) -> f64, row: u32) {
-        if !self.accepted.has(field.docs[row as usize]) {
-            return;
+    fn look(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
+        if self.accepted.has(field.docs[row as usize]) {
+            self.keep(Near { distance: target.distance(row), row });
         }
-        let near = Kept(Near { distance: distance(row), row });
+    }
+
+    fn keep(&mut self, near: Near) {
+        let near = Kept(near);
         match self.wanted {
             Wanted::Nearest { count, .. } => {
                 let is_full = self.found.len() >= count;

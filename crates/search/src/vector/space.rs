@@ -1,8 +1,10 @@
 //! Vectors of one kind of number, and how far they are from each other.
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 
-use super::graph::Space;
+use super::Near;
+use super::graph::{Space, Target};
 use super::number::{Brief, Half, Number};
 use super::rows::Rows;
 use crate::definition::{Metric, NumberType, VectorOptions};
@@ -15,7 +17,7 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
     /// Whether this vector is at the row.
     fn is_at(&self, row: u32, vector: &[u8]) -> bool;
     /// How far rows are from a vector.
-    fn distances<'v>(&'v self, vector: &[u8]) -> Box<dyn Fn(u32) -> f64 + 'v>;
+    fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v>;
     /// These numbers as a vector.
     fn encode(&self, numbers: &[f64]) -> Vec<u8>;
     fn heap_bytes(&self) -> usize;
@@ -60,6 +62,7 @@ impl<N: Number> Typed<N> {
         }
     }
 
+    #[inline]
     fn at(&self, row: u32) -> (&[N], f32) {
         (self.rows.row(row), self.lengths.get(row as usize).copied().unwrap_or_default())
     }
@@ -72,6 +75,37 @@ fn length<N: Number>(vector: &[N]) -> f32 {
 impl<N: Number> Space for Typed<N> {
     fn between(&self, a: u32, b: u32) -> f64 {
         self.distance(self.at(a), self.at(b))
+    }
+
+    fn target_at(&self, row: u32) -> Box<dyn Target + '_> {
+        let (numbers, length) = self.at(row);
+        Box::new(Sought { among: self, numbers: numbers.into(), length })
+    }
+}
+
+/// A vector whose neighbours are looked for.
+struct Sought<'v, N: Number> {
+    among: &'v Typed<N>,
+    numbers: Cow<'v, [N]>,
+    length: f32,
+}
+
+impl<N: Number> Target for Sought<'_, N> {
+    #[inline]
+    fn distance(&self, row: u32) -> f64 {
+        self.among.distance((&self.numbers, self.length), self.among.at(row))
+    }
+
+    fn distances(&self, rows: &[u32], out: &mut Vec<Near>) {
+        const LINE_BYTES: usize = 64;
+        const LINES: usize = 8;
+        // The beginnings of all are read first, so that the processor waits for memory once.
+        for row in rows {
+            let lines = self.among.rows.row(*row).iter().step_by(LINE_BYTES / size_of::<N>());
+            lines.take(LINES).for_each(|number| _ = std::hint::black_box(*number));
+        }
+        out.clear();
+        out.extend(rows.iter().map(|&row| Near { distance: self.distance(row), row }));
     }
 }
 
@@ -95,10 +129,10 @@ impl<N: Number> Vectors for Typed<N> {
         bytes == vector
     }
 
-    fn distances<'v>(&'v self, vector: &[u8]) -> Box<dyn Fn(u32) -> f64 + 'v> {
+    fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {
         let numbers = N::read(vector);
         let length = length(&numbers);
-        Box::new(move |row| self.distance((&numbers, length), self.at(row)))
+        Box::new(Sought { among: self, numbers: numbers.into(), length })
     }
 
     fn encode(&self, numbers: &[f64]) -> Vec<u8> {

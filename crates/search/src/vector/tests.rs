@@ -76,6 +76,24 @@ fn the_graph_finds_nearly_what_is_there() {
 }
 
 #[test]
+fn vectors_that_are_linked_during_a_search_are_found_once() {
+    let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
+    for doc in 0..300 {
+        flat.set(doc, Some(&vector(doc)));
+        graph.set(doc, Some(&vector(doc)));
+    }
+    let wanted = Wanted::Nearest { count: 20, candidates: Some(300) };
+    let (mut slow, mut stretches) =
+        (VectorSearch::new(&vector(1_000_000), wanted, Accepted::All), 0);
+    while !slow.run(&graph, &mut 10) {
+        stretches += 1;
+        (0..15).for_each(|_| _ = graph.link());
+    }
+    assert!(stretches > 10, "it rests although the graph is empty");
+    assert_eq!(slow.found(&graph), search(&flat, wanted, Accepted::All, 100));
+}
+
+#[test]
 fn a_graph_can_become_empty_and_grow_again() {
     let mut field = field(true, Metric::L2);
     for _ in 0..3 {

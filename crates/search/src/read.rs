@@ -1,0 +1,269 @@
+//! One stretch of a query: from a cursor over the index to rows.
+
+use roaring::RoaringBitmap;
+
+use crate::definition::KeyType;
+use crate::documents::Pin;
+use crate::fields::{NumericField, values_of};
+use crate::index::{Columns, Index};
+use crate::plan::{Cursor, Prepared, Scoring, Step, WINDOW, Window, marked};
+use crate::run::{Batch, Column, Threshold};
+use crate::value::Value;
+
+/// What becomes of documents that fit.
+pub(crate) enum Found<'f> {
+    /// They are those among which the nearest are looked for.
+    Accepted(&'f mut RoaringBitmap),
+    /// They get rows, until the batch has so many.
+    Rows { batch: &'f mut Batch, until: usize },
+}
+
+impl Found<'_> {
+    fn is_enough(&self) -> bool {
+        matches!(self, Found::Rows { batch, until } if batch.rows.len() >= *until)
+    }
+}
+
+/// What is needed to find documents, and to describe them.
+pub(crate) struct Read<'i> {
+    pub(crate) index: &'i Index,
+    pub(crate) cursor: Cursor<'i>,
+    pub(crate) scoring: Option<Scoring>,
+    pub(crate) columns: &'i [Column],
+    /// What a `KNN` found, by the documents' numbers.
+    pub(crate) nearest: Option<&'i [(u32, f64)]>,
+    /// All other documents are left out.
+    pub(crate) only: Option<&'i [u32]>,
+    /// A bit for each partition that is wanted.
+    pub(crate) partitions: Option<&'i [u64]>,
+    pub(crate) prepared: &'i [Prepared],
+    pub(crate) payload: Option<&'i [u8]>,
+    pub(crate) pin: Option<&'i Pin>,
+}
+
+impl Read<'_> {
+    /// Reads from this document on. Gives the first that was not looked at, if there may be more.
+    pub(crate) fn from(
+        &mut self,
+        next: u32,
+        budget: &mut u32,
+        found: &mut Found<'_>,
+    ) -> Option<u32> {
+        let pin = self.pin.filter(|_| self.nearest.is_none());
+        let end = pin.map_or(self.index.documents.end(), |pin| pin.end);
+        let is_plain = self.nearest.is_none()
+            && self.only.is_none()
+            && self.payload.is_none()
+            && !self.columns.contains(&Column::Explanation);
+        if is_plain && *budget >= WINDOW && self.cursor.suits_windows(self.scoring.as_ref(), end) {
+            self.in_windows(next, end, budget, found)
+        } else {
+            self.one_by_one(next, end, budget, found)
+        }
+    }
+
+    fn one_by_one(
+        &mut self,
+        mut next: u32,
+        end: u32,
+        budget: &mut u32,
+        found: &mut Found<'_>,
+    ) -> Option<u32> {
+        let has_few = self.nearest.is_some() || self.only.is_some();
+        loop {
+            next = next_among(self.nearest, self.only, next)?;
+            match self.cursor.seek(next, end, budget) {
+                Step::End => return None,
+                Step::At(doc) if doc >= end => return None,
+                Step::Rest(next) => return Some(next),
+                Step::At(doc) if has_few && doc != next => next = doc,
+                Step::At(doc) => {
+                    next = doc + 1;
+                    if self.sees(doc) && self.is_in_partitions(doc) {
+                        self.take(doc, self.score(doc), found);
+                    }
+                }
+            }
+            if *budget == 0 || found.is_enough() {
+                return Some(next);
+            }
+        }
+    }
+
+    fn in_windows(
+        &mut self,
+        mut next: u32,
+        end: u32,
+        budget: &mut u32,
+        found: &mut Found<'_>,
+    ) -> Option<u32> {
+        let (documents, scoring) = (&self.index.documents, self.scoring);
+        while next < end {
+            if *budget == 0 || found.is_enough() {
+                return Some(next);
+            }
+            let until = (next / WINDOW + 1).saturating_mul(WINDOW).min(end);
+            let mut window = Window::new(next..until, documents, scoring.as_ref());
+            let (mut marks, base) = (window.read(&mut self.cursor), window.base());
+            documents.keep_seen(self.pin, base, &mut marks);
+            (next, *budget) = (until, budget.saturating_sub(window.steps));
+            let wanted = marked(marks, base).filter(|doc| self.is_in_partitions(*doc));
+            match found {
+                Found::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
+                    batch.counted += match self.partitions {
+                        Some(_) => wanted.count() as u64,
+                        None => marks.iter().map(|word| u64::from(word.count_ones())).sum(),
+                    };
+                }
+                _ => {
+                    let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
+                    *budget = budget.saturating_sub(count / 4);
+                    wanted.for_each(|doc| self.take(doc, window.score(doc), found));
+                }
+            }
+        }
+        None
+    }
+
+    /// A document whose text has changed takes its vector along to its new number. So the nearest are found under
+    /// either of them, and under one only.
+    fn sees(&self, doc: u32) -> bool {
+        let documents = &self.index.documents;
+        documents.sees(self.pin, doc) || self.nearest.is_some() && documents.sees(None, doc)
+    }
+
+    #[inline]
+    fn is_in_partitions(&self, doc: u32) -> bool {
+        self.partitions.is_none_or(|bits| {
+            let partition = self.index.documents.locator(doc).partition();
+            bits[partition / 64] >> (partition % 64) & 1 != 0
+        })
+    }
+
+    /// The score of the document at which the cursor stands.
+    fn score(&self, doc: u32) -> f64 {
+        match (self.payload, &self.scoring) {
+            (Some(payload), _) => self.index.likeness(doc, payload),
+            (None, Some(scoring)) => {
+                scoring.score(&self.cursor, doc, self.index.documents.weights(doc))
+            }
+            (None, None) => 0.0,
+        }
+    }
+
+    #[inline]
+    fn take(&self, doc: u32, score: f64, found: &mut Found<'_>) {
+        match found {
+            Found::Accepted(docs) => drop(docs.insert(doc)),
+            Found::Rows { batch, .. } if self.is_behind(batch.threshold, doc, score) => {
+                batch.counted += 1;
+            }
+            Found::Rows { batch, .. } => self.add(doc, score, batch),
+        }
+    }
+
+    #[inline]
+    fn is_behind(&self, threshold: Threshold, doc: u32, score: f64) -> bool {
+        // A document without a number comes last in both directions.
+        let number = || Some(self.first_numbers()?.get(doc));
+        match threshold {
+            Threshold::None => false,
+            Threshold::Score(last) => score <= last,
+            Threshold::AtLeast(last) => {
+                number().is_some_and(|own| own.is_none_or(|own| own < last))
+            }
+            Threshold::AtMost(last) => number().is_some_and(|own| own.is_none_or(|own| own > last)),
+            Threshold::Unreachable => true,
+        }
+    }
+
+    /// The field from which rows have their first value, if that is a number.
+    #[inline]
+    fn first_numbers(&self) -> Option<&NumericField> {
+        let Column::Field(field) = self.columns.first()? else { return None };
+        let Columns::Numeric(numbers) = &self.index.fields[*field].columns else { return None };
+        Some(numbers)
+    }
+
+    /// Adds a row for a document.
+    fn add(&self, doc: u32, score: f64, batch: &mut Batch) {
+        let documents = &self.index.documents;
+        batch.rows.push((documents.locator(doc), score));
+        for column in self.columns {
+            batch.values.push(match column {
+                Column::Field(field) => self.index.value(*field, doc, true),
+                Column::Written(field) => self.index.value(*field, doc, false),
+                Column::Score => Value::Number(score),
+                Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
+                    Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
+                }),
+                Column::Distance(None) => distance(self.nearest, doc),
+                Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
+                    Some(Prepared::Near(near)) => distance(Some(near), doc),
+                    _ => Value::Null,
+                },
+                Column::Load => Value::Null,
+            });
+        }
+    }
+}
+
+impl Threshold {
+    fn can_be_reached_in(self, window: &Window<'_>) -> bool {
+        match self {
+            Threshold::Score(last) => last < 0.0 || !window.has_no_scores(),
+            Threshold::Unreachable => false,
+            Threshold::None | Threshold::AtLeast(_) | Threshold::AtMost(_) => true,
+        }
+    }
+}
+
+/// The next document that can be in the answer. What is near is also among those that may be.
+fn next_among(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
+    match (nearest, only) {
+        (Some(near), _) => near.get(near.partition_point(|near| near.0 < from)).map(|near| near.0),
+        (None, Some(only)) => only.get(only.partition_point(|doc| *doc < from)).copied(),
+        (None, None) => Some(from),
+    }
+}
+
+fn distance(near: Option<&[(u32, f64)]>, doc: u32) -> Value {
+    let Some(near) = near else { return Value::Null };
+    let found = near.binary_search_by_key(&doc, |(doc, _)| *doc);
+    found.map_or(Value::Null, |at| Value::Number(near[at].1))
+}
+
+impl Index {
+    /// How much a document's payload is like this one: less for each bit that differs.
+    fn likeness(&self, doc: u32, payload: &[u8]) -> f64 {
+        let own = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
+        let Some(own) = own.filter(|own| own.len() == payload.len()) else { return 0.0 };
+        let different = own.iter().zip(payload).map(|(a, b)| (a ^ b).count_ones());
+        1.0 / (1.0 + f64::from(different.sum::<u32>()))
+    }
+
+    /// A document's value: as it is sorted, or as it was written.
+    fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
+        let definition = &self.definition.fields[field];
+        let lower = is_sorted && definition.sortable && !definition.unnormalized;
+        let text = match &self.fields[field].columns {
+            Columns::Numeric(numbers) => {
+                return numbers.get(doc).map_or(Value::Null, Value::Number);
+            }
+            Columns::Text(Some(column)) => column.get(doc),
+            Columns::Tag(tags) => tags.get(doc),
+            Columns::Text(None) | Columns::Geo(_) | Columns::Shape(_) | Columns::Vector(_) => None,
+        };
+        let Some(text) = text else { return Value::Null };
+        // JSON documents can have several tags. The first stands for all, as in Redis's older dialects.
+        let first = match self.definition.key_type {
+            KeyType::Json => values_of(text).next().unwrap_or_default(),
+            KeyType::Hash => text,
+        };
+        let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
+        if lower && !first.iter().all(is_lower) {
+            return Value::text(String::from_utf8_lossy(first).to_lowercase());
+        }
+        if first.len() == text.len() { Value::Text(text.clone()) } else { Value::text(first) }
+    }
+}
