@@ -5,7 +5,8 @@ Redis and Valkey that PyPI's wheels carry; in RESP2 and RESP3, alone and in clus
 difference is shrunk to the few commands that show it and printed; the exit status is then 1.
 
 Filters and other types of Redis Stack are compared with the server that REDIS_STACK names, if it is
-set; what it dumps is restored here, and what we dump is restored there.
+set; what it dumps is restored here, and what we dump is restored there. That server cannot search in
+cluster mode. So there it runs alone, and is compared with a cluster of three shards of ours.
 
     .venv/bin/python tests/conformance.py --commands 100000 --peer redis-7.0 --seed 5
 """
@@ -24,7 +25,8 @@ import diff_series
 import diff_sketch
 import harness
 from differences import FAMILIES, OF_MODULES, YOUNG, Words, comparable, near
-from resp import Connection, Error, Status, encode
+from resp import Connection, Error, Status
+from sharded import ShardedConnection
 
 # Commands between two FLUSHALLs: short enough to shrink, long enough for values to grow.
 EPISODE = 1500
@@ -314,9 +316,8 @@ class Pair:
         seen = [Transcript(), Transcript()]
         for start in range(0, len(commands), BATCH):
             batch = commands[start:start + BATCH]
-            raw = b"".join(encode(command) for command in batch)
             for connection in self.connections:
-                connection.send(raw)
+                connection.send_all(batch)
             # All replies are read before they are compared: a connection is never left half read.
             replies = [[connection.read() for _ in batch] for connection in self.connections]
             for at, (command, ours, theirs) in enumerate(zip(batch, *replies)):
@@ -366,6 +367,19 @@ class Pair:
             connection.close()
 
 
+class ShardedPair(Pair):
+    """A cluster of ours, and one server with all keys."""
+
+    def connect(self):
+        cluster, theirs = self.processes
+        self.connections = [ShardedConnection(cluster, self.protocol), Connection(theirs.port, timeout=120)]
+        self.connections[1].call("HELLO", self.protocol)
+
+    def compare(self, commands):
+        # A cluster indexes the keys that were there before an index, whatever it is told.
+        return super().compare(commands) if commands[:2] == diff_search.CREATE else None
+
+
 def episodes(seed, known, peer, names=None):
     """Endless lists of commands: most about one family, each with some of all others."""
     words = Words(seed)
@@ -404,11 +418,12 @@ def start_pair(folder, binary, cluster):
 
 def compare(peer, binary, protocol, cluster, count, seed, families):
     """Compares so many commands; prints each difference; returns how many there were."""
-    if cluster and peer in OF_MODULES:
-        # In cluster mode that server reads no documents for its searches: it lacks the coordinator.
-        families = [name for name in families or OF_MODULES[peer] if name != "search"]
-        if not families:
-            return 0
+    names = families or OF_MODULES.get(peer, [])
+    if cluster and peer in OF_MODULES and "search" in names:
+        others = [name for name in names if name != "search"]
+        share = count // len(names)
+        found = compare_shards(peer, binary, protocol, share, seed)
+        return found + (compare(peer, binary, protocol, cluster, count - share, seed, others) if others else 0)
     with tempfile.TemporaryDirectory() as folder:
         ours, theirs = start_pair(folder, binary, cluster)
         try:
@@ -423,11 +438,32 @@ def compare(peer, binary, protocol, cluster, count, seed, families):
                 process.kill()
 
 
-def run(pair, name, peer, count, seed, families):
+def compare_shards(peer, binary, protocol, count, seed):
+    """The same for searches of a whole cluster."""
+    with tempfile.TemporaryDirectory() as folder:
+        ours, theirs = harness.Cluster(folder), harness.real_redis(folder)
+        theirs.command[0] = str(binary)
+        try:
+            theirs.start()
+            ours.start()
+            ours.create()
+            pair = ShardedPair(peer, ours, theirs, protocol)
+            name = f"{peer} RESP{protocol} three shards"
+            differences = run(pair, name, peer, count, seed, ["search"], diff_search.CREATE)
+            pair.close()
+            harness.assert_no_panic(ours.sentinels + ours.nodes)
+            return differences
+        finally:
+            ours.kill()
+            theirs.kill()
+
+
+def run(pair, name, peer, count, seed, families, first=()):
     begun, done, differences, seen = time.monotonic(), 0, 0, set()
     for commands in episodes(f"{seed} {name}", pair.known(), peer, families):
         if done >= count:
             break
+        commands = [*first, *commands]
         # Behind a difference that is meant, the data of an episode may differ.
         before = pair.compared
         found = pair.run(commands)

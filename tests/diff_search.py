@@ -27,16 +27,15 @@ def _text(w):
 def _tags(w):
     return w.random.sample(TAGS, w.random.randint(1, 3))
 
-
-def _create(w):
-    # That server looks through old keys in the background, so its answers would depend on the moment.
-    if w.chance(0.5):
-        return ["FT.CREATE", HASHES, "SKIPINITIALSCAN", "PREFIX", "1", "h:", "SCHEMA", "title", "TEXT", "SORTABLE",
-                "body", "TEXT", "tag", "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO",
-                "area", "GEOSHAPE", "FLAT"]
-    return ["FT.CREATE", DOCUMENTS, "SKIPINITIALSCAN", "ON", "JSON", "PREFIX", "1", "j:", "SCHEMA", "$.title", "AS",
-            "title", "TEXT", "$.body", "AS", "body", "TEXT", "$.tag[*]", "AS", "tag", "TAG", "$.n", "AS", "n",
-            "NUMERIC", "$.u", "AS", "u", "NUMERIC", "SORTABLE", "$.place", "AS", "place", "GEO"]
+# That server looks through old keys in the background, so its answers would depend on the moment.
+CREATE = [
+    ["FT.CREATE", HASHES, "SKIPINITIALSCAN", "PREFIX", "1", "h:", "SCHEMA", "title", "TEXT", "SORTABLE",
+     "body", "TEXT", "tag", "TAG", "SORTABLE", "n", "NUMERIC", "u", "NUMERIC", "SORTABLE", "place", "GEO",
+     "area", "GEOSHAPE", "FLAT"],
+    ["FT.CREATE", DOCUMENTS, "SKIPINITIALSCAN", "ON", "JSON", "PREFIX", "1", "j:", "SCHEMA", "$.title", "AS",
+     "title", "TEXT", "$.body", "AS", "body", "TEXT", "$.tag[*]", "AS", "tag", "TAG", "$.n", "AS", "n",
+     "NUMERIC", "$.u", "AS", "u", "NUMERIC", "SORTABLE", "$.place", "AS", "place", "GEO"],
+]
 
 
 def _place(w):
@@ -134,7 +133,7 @@ def _aggregate(w):
 def commands(w):
     """Documents, and questions about them."""
     return w.one([
-        lambda: _create(w) if w.chance(0.1) else _write(w),
+        lambda: w.one(CREATE) if w.chance(0.1) else _write(w),
         lambda: _write(w),
         lambda: _search(w),
         lambda: _search(w),

@@ -45,6 +45,9 @@ class Connection:
     def send(self, raw):
         self.socket.sendall(raw)
 
+    def send_all(self, commands):
+        self.send(b"".join(encode(command) for command in commands))
+
     def call(self, *arguments):
         self.send(encode(arguments))
         return self.read()

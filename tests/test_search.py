@@ -1,5 +1,6 @@
 """Search indexes between processes: they follow every way by which keys change, files, and replicas."""
 
+import contextlib
 import random
 import struct
 import threading
@@ -148,6 +149,40 @@ def test_a_cursor_gives_all_rows_once(node):
     assert sorted(key for _, key in keys) == found(node, "*") and len(keys) == 300
 
 
+def test_a_cursor_works_as_it_is_read(node: Process) -> None:
+    """Its answer is never in memory as a whole, and it shows the documents of its first moment."""
+    create(node)
+    fill(node, 3000)
+    before = node.info("memory")["used_memory"]
+    long_rows = ["LOAD", "1", "@__key", "APPLY", f"format('%s{'x' * 5000}', @__key)", "AS", "long"]
+    rows, number = node.call("FT.AGGREGATE", "books", "*", *long_rows, "WITHCURSOR", "COUNT", "100")
+    assert node.info("memory")["used_memory"] - before < 3000 * 5000 / 2
+    keys = [row[1] for row in rows[1:]]
+    while number:
+        node.call("HSET", f"book:{len(keys) * 7 % 3000}", "title", f"changed {len(keys)}")
+        node.call("HSET", f"book:new{len(keys)}", "title", "late")
+        rows, number = node.call("FT.CURSOR", "READ", "books", number)
+        keys += [row[1] for row in rows[1:]]
+    assert sorted(keys) == sorted(f"book:{number}" for number in range(3000))
+
+
+def test_the_first_number_of_an_aggregation_counts_all_pages(node: Process) -> None:
+    create(node)
+    fill(node)
+    assert node.call("FT.AGGREGATE", "books", "*", "GROUPBY", "1", "@tag", "LIMIT", "0", "1")[0] == 3
+    assert node.call("FT.AGGREGATE", "books", "*", "SORTBY", "1", "@price", "LIMIT", "0", "5")[0] == 300
+
+
+def test_commands_of_older_clients(node: Process) -> None:
+    for option, left in [(["KEEPDOCS"], 1), ([""], 0), ([], 0)]:
+        node.call("FT.CREATE", "books", "PREFIX", "1", "book:", *SCHEMA)
+        node.call("HSET", "book:1", "title", "red")
+        assert node.call("FT.GET", "books", "book:1") == ["title", "red"]
+        assert node.call("FT.GET", "books", "book:2") is None
+        node.call("FT.DROP", "books", *option)
+        assert (node.call("FT._LIST"), node.call("DBSIZE")) == ([], left)
+
+
 def test_definitions_are_in_files_and_on_replicas(start_node):
     options = ("--enable-debug-command", "yes", "--appendonly", "yes")
     master, early, late = (start_node(*options) for _ in range(3))
@@ -231,6 +266,86 @@ def test_every_node_answers_for_the_cluster(cluster):
     target.call("FT.DROPINDEX", "library", "DD")
     eventually(lambda: all(node.call("FT._LIST") == [] for node in cluster.nodes), "the index to go everywhere")
     assert sum(node.call("DBSIZE") for node in cluster.nodes) == 0
+
+
+def test_masters_group_their_own_documents(cluster: Cluster) -> None:
+    """Only groups travel, and an error of one master is the answer."""
+    asked = cluster.master_of("{a}")
+    asked.call("FT.CREATE", "books", "SKIPINITIALSCAN", "PREFIX", "1", "book:", *SCHEMA)
+    pipe = cluster.client().pipeline()
+    for number in range(3000):
+        pipe.hset(f"book:{number}", mapping={"tag": "ab"[number % 2] * 100, "price": number})
+    pipe.execute()
+    asked.call("FT.ALTER", "books", "SCHEMA", "ADD", "shelf", "TAG")
+    groups = ["FT.AGGREGATE", "books", "*", "GROUPBY", "1", "@tag", "REDUCE", "COUNT", "0", "AS", "n",
+              "SORTBY", "1", "@tag"]
+    wanted = [2, ["tag", "a" * 100, "n", "1500"], ["tag", "b" * 100, "n", "1500"]]
+    eventually(lambda: asked.call(*groups) == wanted, "all documents to be indexed again")
+    other = other_master(cluster, asked)
+
+    def sent() -> int:
+        return other.info("stats")["total_net_output_bytes"]
+
+    before = sent()
+    assert asked.call(*groups) == wanted
+    assert sent() - before < 30_000, "a thousand rows have 100,000 bytes"
+    page = asked.call("FT.AGGREGATE", "books", "*", "LOAD", "*", "SORTBY", "2", "@price", "DESC", "LIMIT", "1", "2")
+    assert [page[0], *(row[row.index("price") + 1] for row in page[1:])] == [3000, "2998", "2997"]
+    key = next(key for key in (f"book:{number}" for number in range(50)) if cluster.master_of(key) is other)
+    other.call("HSET", key, "shelf", "top")
+    with pytest.raises(redis.ResponseError, match=r"numer|number"):
+        asked.call("FT.AGGREGATE", "books", "@shelf:{top}", "APPLY", "@shelf + 1", "AS", "x")
+
+
+def test_acknowledged_documents_are_found_once_while_slots_move_and_a_master_dies(cluster: Cluster) -> None:
+    victim = cluster.master_of("{a}")
+    survivor = other_master(cluster, victim)
+    survivor.call("FT.CREATE", "books", "PREFIX", "1", "book:", *SCHEMA)
+    for node in cluster.nodes:
+        node.call("CONFIG", "SET", "write-acks", "insync")
+    acknowledged: list[str] = []
+    queries, faults, is_over = [0], [], threading.Event()
+
+    def write() -> None:
+        client, number = cluster.client(), 0
+        while not is_over.is_set():
+            number += 1
+            with contextlib.suppress(redis.RedisError, redis.exceptions.RedisClusterException):
+                client.hset(f"book:{number}", mapping={"title": "red", "price": number})
+                acknowledged.append(f"book:{number}")
+
+    def ask() -> None:
+        while not is_over.is_set():
+            wanted = set(acknowledged[:])
+            try:
+                seen = survivor.call("FT.SEARCH", "books", "red", "NOCONTENT", "LIMIT", "0", "1000000", "TIMEOUT", "0")
+            except redis.RedisError as error:
+                faults.append(error)
+                return
+            if not wanted <= set(seen[1:]) or not seen[0] == len(seen) - 1 == len(set(seen[1:])):
+                faults.append((seen[0], len(seen) - 1, sorted(wanted - set(seen[1:]))[:5]))
+            queries[0] += 1
+
+    def go_on() -> None:
+        written, asked = len(acknowledged) + 100, queries[0] + 3
+        eventually(lambda: faults or (len(acknowledged) > written and queries[0] > asked), "writes and queries")
+
+    threads = [threading.Thread(target=work) for work in (write, ask)]
+    for thread in threads:
+        thread.start()
+    try:
+        go_on()
+        move(victim, survivor, 13_000, 14_000)
+        has_ended(victim)
+        go_on()
+        eventually(cluster.promotable, "a successor")
+        victim.kill()
+        go_on()
+    finally:
+        is_over.set()
+        for thread in threads:
+            thread.join()
+    assert faults == []
 
 
 # --- suggestions

@@ -295,10 +295,12 @@ pub(crate) fn is_served(node: &Node, slot: Slot) -> bool {
 
 /// Those of these slots that this node answers for.
 pub(crate) fn served_of(node: &Node, slots: &SlotRanges) -> SlotRanges {
-    match node.is_cluster() {
-        true => slots.slots().filter(|slot| is_served(node, *slot)).collect(),
-        false => slots.clone(),
+    let mut served = slots.clone();
+    if node.is_cluster() {
+        // Nearly always these are none, and to collect thousands would take longer than most questions.
+        served.remove(&slots.slots().filter(|slot| !is_served(node, *slot)).collect());
     }
+    served
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_search::{Batch, Column, Definition, Dialect, Run, SearchError, Value};
-use slotward_types::slot_of;
+use slotward_types::{Slot, slot_of};
 
 use super::feed::Fed;
 use super::shown::value_at;
@@ -18,10 +18,19 @@ use crate::execution::call::NodeCall;
 const SCAN_PATIENCE: Duration = Duration::from_millis(50);
 /// Steps of a query between which others have their turns.
 const STEPS: u32 = 4096;
+/// The same for documents that are read.
+const LOADS_AT_ONCE: usize = 64;
 
 /// The error with this text.
 pub(super) fn refusal(error: SearchError) -> CmdError {
     CmdError::Other(error.to_string().into())
+}
+
+/// Lets other clients have their turns, unless a transaction or a script keeps them waiting anyway.
+pub(super) async fn rest(call: &NodeCall<'_>) {
+    if call.held.is_none() {
+        call.worker.give_way().await;
+    }
 }
 
 /// Has everything indexed that has been written before.
@@ -52,7 +61,7 @@ pub(super) async fn catch_up(call: &mut NodeCall<'_>) {
         if fed == Fed::Done {
             return;
         }
-        tokio::task::yield_now().await;
+        rest(call).await;
     }
 }
 
@@ -70,84 +79,79 @@ pub(super) struct Looking {
     /// Columns that only documents have, and where they have them.
     loads: Vec<(usize, Box<[u8]>)>,
     dialect: Dialect,
-    deadline: Option<Instant>,
+    time_max: Option<Duration>,
+    begun: Instant,
     /// It ended before it had seen all documents.
     pub(super) timed_out: bool,
 }
 
 impl Looking {
-    /// Looks for documents. Rows have values of these names. A time of 0 is no limit.
+    /// Looks for documents, those in these slots if some are named. Rows have values of these names. A time of 0 is
+    /// no limit.
     pub(super) fn new(
         index: Arc<SearchIndex>,
-        run: Run,
+        mut run: Run,
         names: &[Box<[u8]>],
         (dialect, timeout_ms): (Dialect, u64),
+        slots: Option<&SlotRanges>,
     ) -> Looking {
+        if let Some(slots) = slots {
+            run.only_partitions(slots.slots().map(Slot::index));
+        }
         let definition = index.definition();
         let columns = run.columns().iter().zip(names).enumerate();
         let loads = columns
             .filter(|(_, (column, _))| **column == Column::Load)
             .map(|(at, (_, name))| (at, source_of(&definition, name).into()));
         let loads = loads.collect();
-        let deadline = (timeout_ms > 0)
-            .then(|| Instant::now().checked_add(Duration::from_millis(timeout_ms)))
-            .flatten();
-        Looking { index, run, loads, dialect, deadline, timed_out: false }
+        let time_max = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+        Looking { index, run, loads, dialect, time_max, begun: Instant::now(), timed_out: false }
     }
 
-    /// Finds more documents, those in these slots if some are named. Says whether there may be others.
-    pub(super) async fn step(
-        &mut self,
-        call: &mut NodeCall<'_>,
-        slots: Option<&SlotRanges>,
-        batch: &mut Batch,
-    ) -> bool {
-        let needs_keys = slots.is_some() || !self.loads.is_empty();
+    /// Its time counts from now.
+    pub(super) fn begin_time(&mut self) {
+        (self.begun, self.timed_out) = (Instant::now(), false);
+    }
+
+    /// Finds more documents. Says whether there may be others, and there is time for them.
+    pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) -> bool {
         let (has_more, keys) = self.index.look(|content| {
             let has_more = self.run.step(&content.index, STEPS, batch);
             let key = |row: &(_, f64)| content.key(row.0).map(Box::from);
-            (has_more, needs_keys.then(|| batch.rows.iter().map(key).collect::<Vec<_>>()))
+            (has_more, (!self.loads.is_empty()).then(|| batch.rows.iter().map(key).collect()))
         });
         if let Some(keys) = keys {
-            self.complete(call, slots, batch, keys).await;
+            self.complete(call, batch, keys).await;
         }
-        if !has_more {
+        self.timed_out = has_more && self.time_max.is_some_and(|max| self.begun.elapsed() > max);
+        if !has_more || self.timed_out {
             return false;
         }
-        self.timed_out = self.deadline.is_some_and(|deadline| Instant::now() > deadline);
-        if self.timed_out {
-            return false;
-        }
-        if call.held.is_none() {
-            tokio::task::yield_now().await;
-        }
+        rest(call).await;
         true
     }
 
-    /// Puts in what only documents have. Leaves rows out whose documents are gone, or somewhere else.
+    /// Puts in what only documents have. Leaves rows out whose documents are gone.
     async fn complete(
         &self,
         call: &mut NodeCall<'_>,
-        slots: Option<&SlotRanges>,
         batch: &mut Batch,
         keys: Vec<Option<Box<[u8]>>>,
     ) {
         let width = self.run.columns().len();
         let rows = std::mem::take(&mut batch.rows);
         let mut values = std::mem::take(&mut batch.values).into_iter();
-        for (row, key) in rows.into_iter().zip(keys) {
+        for (number, (row, key)) in (1..).zip(rows.into_iter().zip(keys)) {
             let first = batch.values.len();
             batch.values.extend(values.by_ref().take(width));
-            let is_here = |key: &[u8]| slots.is_none_or(|slots| slots.contains(slot_of(key)));
-            let is_kept = match key.filter(|key| is_here(key)) {
-                Some(_) if self.loads.is_empty() => true,
-                Some(key) => self.load(call, &key, &mut batch.values[first..]).await,
-                None => false,
-            };
-            if is_kept {
-                batch.rows.push(row);
-            } else {
-                batch.values.truncate(first);
+            match key {
+                Some(key) if self.load(call, &key, &mut batch.values[first..]).await => {
+                    batch.rows.push(row);
+                }
+                _ => batch.values.truncate(first),
+            }
+            if number % LOADS_AT_ONCE == 0 {
+                rest(call).await;
             }
         }
     }

@@ -16,7 +16,7 @@ use super::copied::Copied;
 use super::index::SearchIndex;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::Courtesy;
+use crate::platform::threads::{Courtesy, stand_back};
 
 /// For so long documents are indexed before others have their turn.
 const STRETCH: Duration = Duration::from_micros(250);
@@ -199,6 +199,7 @@ fn put(key: &[u8], copies: Copies) {
 /// When there can be no more threads.
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
+        stand_back();
         let (mut period, mut courtesy) = (PERIOD, Courtesy::new());
         loop {
             let fed = {
@@ -213,6 +214,7 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                 Fed::Blocked(_) => std::thread::sleep(MOMENT),
                 Fed::Done if search.tidy() => courtesy.give_way(),
                 Fed::Done => {
+                    search.cursors.tidy();
                     let is_used = !search.catalog.read().indexes.is_empty();
                     let was_rung = search.bell.wait(is_used.then_some(period));
                     period = if was_rung { PERIOD } else { (period * 2).min(PERIOD_MAX) };

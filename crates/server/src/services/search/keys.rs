@@ -5,6 +5,12 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 use hashbrown::HashTable;
 use slotward_search::{DocNumber, Locator};
+use slotward_types::slot_of;
+
+/// A locator has the key's slot as its partition, then a generation, then 32 bits of its place.
+const GENERATIONS: u32 = 1 << (Locator::PARTITION_SHIFT - 32);
+/// In place of a document's number. No index has so many.
+const NO_NUMBER: u32 = u32::MAX;
 
 /// Keys by locators, and back.
 pub(super) struct Keys {
@@ -16,9 +22,15 @@ pub(super) struct Keys {
 
 struct Entry {
     key: Box<[u8]>,
-    number: Option<DocNumber>,
+    number: u32,
     /// Tells its keys apart: a query that rests may come back with the locator of one that is gone.
     generation: u32,
+}
+
+impl Entry {
+    fn number(&self) -> Option<DocNumber> {
+        (self.number != NO_NUMBER).then_some(DocNumber(self.number))
+    }
 }
 
 impl Keys {
@@ -38,14 +50,17 @@ impl Keys {
 
     /// The document's number, if there is such a document.
     pub(super) fn number(&self, key: &[u8]) -> Option<DocNumber> {
-        self.entries[self.find(key)? as usize].number
+        self.entries[self.find(key)? as usize].number()
     }
 
     /// Where this key is from now on.
     pub(super) fn add(&mut self, key: &[u8]) -> Locator {
         let place = self.find(key).unwrap_or_else(|| {
             let place = self.free.pop().unwrap_or_else(|| {
-                self.entries.push(Entry { key: Box::default(), number: None, generation: 0 });
+                if self.entries.len() == self.entries.capacity() {
+                    self.entries.reserve_exact(self.entries.len() / 8 + 4);
+                }
+                self.entries.push(Entry { key: Box::default(), number: NO_NUMBER, generation: 0 });
                 u32::try_from(self.entries.len() - 1).expect("documents have numbers of 32 bits")
             });
             self.entries[place as usize].key = key.into();
@@ -56,12 +71,13 @@ impl Keys {
             place
         });
         let generation = self.entries[place as usize].generation;
-        Locator(u64::from(generation) << 32 | u64::from(place))
+        let slot = (slot_of(key).index() as u64) << Locator::PARTITION_SHIFT;
+        Locator(slot | u64::from(generation) << 32 | u64::from(place))
     }
 
     /// The document at this place has this number.
     pub(super) fn set_number(&mut self, Locator(locator): Locator, number: DocNumber) {
-        self.entries[locator as u32 as usize].number = Some(number);
+        self.entries[locator as u32 as usize].number = number.0;
     }
 
     /// Forgets a key; gives the number of its document.
@@ -70,16 +86,19 @@ impl Keys {
         let is_it = |place: &u32| *entries[*place as usize].key == *key;
         let (place, _) = by_key.find_entry(hasher.hash_one(key), is_it).ok()?.remove();
         let entry = &mut entries[place as usize];
-        entry.generation = entry.generation.wrapping_add(1);
-        entry.key = Box::default();
-        free.push(place);
-        entry.number.take()
+        let number = entry.number();
+        *entry = Entry { key: Box::default(), number: NO_NUMBER, generation: entry.generation + 1 };
+        // A place whose generations are used up stays empty.
+        if entry.generation < GENERATIONS {
+            free.push(place);
+        }
+        number
     }
 
     /// The key of a document. `None` if it is gone.
     pub(super) fn key(&self, Locator(locator): Locator) -> Option<&[u8]> {
         let entry = &self.entries[locator as u32 as usize];
-        (u64::from(entry.generation) == locator >> 32).then_some(&*entry.key)
+        (entry.generation == (locator >> 32) as u32 % GENERATIONS).then_some(&*entry.key)
     }
 
     /// All keys.

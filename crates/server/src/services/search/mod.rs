@@ -249,6 +249,7 @@ impl Search {
         }
         drop(catalog);
         let is_removed = removed.is_some();
+        self.lazy_free.drop_later(self.cursors.take_all(name));
         self.discard(removed);
         is_removed
     }

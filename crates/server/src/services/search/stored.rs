@@ -571,8 +571,7 @@ impl Search {
     /// The definitions of the cluster take the place of the node's. Indexes that are as they were keep their
     /// documents. The caller is inside an action of the barrier.
     pub(crate) fn take_common(&self, version: u64, payload: &[u8]) {
-        // A node that has just started has all keys to look through.
-        let is_new = self.of_cluster.swap(version, Ordering::AcqRel) == 0;
+        self.of_cluster.store(version, Ordering::Release);
         let Some(stored) = StoredSearch::from_payload(payload) else {
             tracing::error!("the cluster's indexes are in a form that is not known here");
             return;
@@ -602,10 +601,8 @@ impl Search {
                         }
                     }
                 }
-                None => {
-                    let scans = is_new || !definition.options.skip_initial_scan;
-                    self.put_index(&index.name, definition, scans);
-                }
+                // Also with `SKIPINITIALSCAN`: keys that were written after the command may have come before this.
+                None => self.put_index(&index.name, definition, true),
             }
             let mut catalog = self.catalog.write();
             for alias in &index.aliases {

@@ -119,12 +119,29 @@ pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
 
 /// `FT.DROPINDEX name [DD]`
 pub(super) async fn drop_index(call: &mut NodeCall<'_>) -> CommandResult {
+    let with_documents = has_option(call, "DD")?;
+    remove_index(call, with_documents).await
+}
+
+/// `FT.DROP name [KEEPDOCS]`, which older clients send.
+pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResult {
+    // They say an empty word for no option.
+    let keeps = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
+    remove_index(call, !keeps).await
+}
+
+/// Whether this word follows the index's name. No other may.
+fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
+    match call.argv.len() {
+        2 => Ok(false),
+        3 if call.is_word(2, word) => Ok(true),
+        _ => Err(CmdError::text("Unknown argument")),
+    }
+}
+
+async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandResult {
     let name = call.arg(1).to_vec();
     let index = call.node.search.find(&name).ok_or_else(|| no_index(&name))?;
-    let with_documents = call.is_word(2, "DD");
-    if call.argv.len() > 3 || call.argv.len() == 3 && !with_documents {
-        return Err(CmdError::text("Unknown argument"));
-    }
     if with_documents {
         let words: OwnedArgs = [&*index.name].into_iter().collect();
         ask_all(call, &DropDocuments(index.name.clone()), words.as_args()).await?;

@@ -1,6 +1,5 @@
 //! `FT.HYBRID`: a search by words and one by a vector, in one order.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,7 +13,8 @@ use slotward_search::{
 use super::super::SearchIndex;
 use super::super::execution::{read, refusal, source_of};
 use super::super::shown::{all_fields, value_at};
-use super::aggregate::{self, Line, Lines};
+use super::aggregate::Pipeline;
+use super::lines::{self, Line, Lines};
 use super::search::{self, Hit, INCOMPLETE, TIMED_OUT};
 use super::settings::{check_time, defaults};
 use super::{find, profile, questions};
@@ -67,7 +67,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
         warnings.push(format!("{TIMED_OUT} ({name})"));
     }
     if let Some(options) = request.steps.cursor {
-        return reply_cursors(call, &index, both.found, options, &warnings);
+        return reply_cursors(call, (&index, &request), both.found, options, &warnings);
     }
     let fused = request.fuse(both.found);
     let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
@@ -81,8 +81,8 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
         lines.found.push(candidate.fields);
     }
     request.steps.aggregation.add(&mut batch).map_err(refusal)?;
-    let mut lines = lines.finish(call, &mut request.steps).await?;
-    lines.truncate(request.rows_max);
+    let mut pipeline = Pipeline::new(Some(request.steps.aggregation), lines);
+    let lines = pipeline.next(call, request.rows_max).await?;
     call.reply.map(4);
     call.reply.bulk(b"total_results");
     call.reply.unsigned(total as u64);
@@ -149,7 +149,7 @@ async fn load(
         };
         let sources = request.steps.aggregation.sources();
         let values = sources.iter().map(|source| value(&source.field)).collect();
-        let fields = aggregate::loads_all(&request.steps).then(|| all_fields(&document, dialect));
+        let fields = lines::loads_all(&request.steps).then(|| all_fields(&document, dialect));
         let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
         Some((values, fields.collect()))
     })
@@ -163,7 +163,7 @@ async fn load(
 /// `WITHCURSOR`: each search has a cursor with its keys and scores, as in Redis.
 fn reply_cursors(
     call: &mut NodeCall<'_>,
-    index: &SearchIndex,
+    (index, request): (&Arc<SearchIndex>, &HybridRequest),
     found: [Vec<Candidate>; 2],
     options: CursorOptions,
     warnings: &[String],
@@ -172,11 +172,12 @@ fn reply_cursors(
     let line = |one: Candidate| {
         vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())]
     };
-    let [text, vector] = found.map(|found| found.into_iter().map(line).collect::<VecDeque<Line>>());
-    let numbers = [
-        aggregate::keep(call, index, text, options)?,
-        aggregate::keep(call, index, vector, options)?,
-    ];
+    let mut numbers = Vec::new();
+    for found in found {
+        let mut lines = Lines::new(&request.steps, index, call.live.data.string_bytes_max);
+        found.into_iter().try_for_each(|one| lines.push(line(one)))?;
+        numbers.push(call.node.search.cursors.keep(index, Pipeline::new(None, lines), options)?);
+    }
     call.reply.map(3);
     for (name, number) in SEARCHES.iter().zip(numbers) {
         call.reply.bulk(name.as_bytes());
@@ -186,14 +187,14 @@ fn reply_cursors(
     Ok(())
 }
 
-fn reply_results(reply: &mut Reply, lines: &VecDeque<Line>) {
+fn reply_results(reply: &mut Reply, lines: &[Line]) {
     reply.bulk(b"results");
     reply.array(lines.len());
     for line in lines {
         reply.map(line.len());
         for (name, value) in line {
             reply.bulk(name);
-            aggregate::reply_value(reply, value);
+            lines::reply_value(reply, value);
         }
     }
 }

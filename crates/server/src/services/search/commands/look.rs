@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use slotward_commands::CmdError;
 use slotward_search::{Dialect, FieldKind, SearchRequest};
 
+use super::super::SearchIndex;
 use super::super::execution::{catch_up, read, refusal};
 use super::super::shown::all_fields;
 use super::settings::defaults;
@@ -36,23 +37,32 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
     call.reply.array(keys.len());
     for key in keys {
-        let is_there = index.look(|content| content.number(&key).is_some());
-        let fields = read(call, &key, |view| {
-            let found = view.key(&key);
-            Some(all_fields(&view.peek(&found)?, Dialect::Two))
-        })
-        .await;
-        let Some(fields) = fields.filter(|_| is_there) else {
-            call.reply.null();
-            continue;
-        };
-        call.reply.array(fields.len() * 2);
-        for (name, text) in fields {
-            call.reply.bulk(&name);
-            call.reply.bulk(&text);
-        }
+        reply_document(call, &index, &key).await;
     }
     Ok(())
+}
+
+/// `FT.GET name key`
+pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
+    let (index, argv) = (find(call, call.arg(1))?, call.argv);
+    catch_up(call).await;
+    reply_document(call, &index, &argv[2]).await;
+    Ok(())
+}
+
+async fn reply_document(call: &mut NodeCall<'_>, index: &SearchIndex, key: &[u8]) {
+    let is_there = index.look(|content| content.number(key).is_some());
+    let fields = read(call, key, |view| {
+        let found = view.key(key);
+        Some(all_fields(&view.peek(&found)?, Dialect::Two))
+    })
+    .await;
+    let Some(fields) = fields.filter(|_| is_there) else { return call.reply.null() };
+    call.reply.array(fields.len() * 2);
+    for (name, text) in fields {
+        call.reply.bulk(&name);
+        call.reply.bulk(&text);
+    }
 }
 
 /// `FT.TAGVALS name field`

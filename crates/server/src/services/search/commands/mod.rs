@@ -1,10 +1,12 @@
 //! `FT.…`: rows, and what their handlers have in common.
 
 mod aggregate;
+mod cursors;
 mod definitions;
 mod dictionaries;
 mod hybrid;
 mod info;
+mod lines;
 mod look;
 mod profile;
 pub(crate) mod questions;
@@ -22,7 +24,7 @@ use super::SearchIndex;
 use crate::commands::row;
 use crate::execution::call::{Handler, NodeCall, NodeCommand};
 use crate::platform::clock;
-pub(crate) use aggregate::Cursors;
+pub(crate) use cursors::Cursors;
 pub(crate) use definitions::drop_unused;
 
 const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
@@ -105,6 +107,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "Removes an index, and its documents if that is said.",
         ),
         Handler::Async(|call| Box::pin(definitions::drop_index(call))),
+    ),
+    NodeCommand::new(
+        command(
+            "ft.drop",
+            -2,
+            Flags::WRITE,
+            &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
+            "Removes an index, and its documents unless they are to be kept.",
+        ),
+        Handler::Async(|call| Box::pin(definitions::drop_with_documents(call))),
     ),
     NodeCommand::new(
         command(
@@ -278,7 +290,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ],
             "Returns more rows of an FT.AGGREGATE, or forgets them.",
         ),
-        Handler::Immediate(aggregate::cursor),
+        Handler::Async(|call| Box::pin(cursors::cursor(call))),
     ),
     NodeCommand::new(
         query("ft.explain", -3, &[INDEX, QUERY, OPTIONS], "Shows how a query is understood."),
@@ -319,6 +331,19 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "Returns documents that an index has.",
         ),
         Handler::Async(|call| Box::pin(look::documents(call))),
+    ),
+    NodeCommand::new(
+        Command {
+            keys: &[Keys::at(2, Access::READ)],
+            ..command(
+                "ft.get",
+                3,
+                Flags::READ,
+                &[INDEX, Arg::key("key")],
+                "Returns a document that an index has.",
+            )
+        },
+        Handler::Async(|call| Box::pin(look::document(call))),
     ),
     NodeCommand::new(
         Command {

@@ -12,6 +12,7 @@ use super::super::execution::catch_up;
 use super::aggregate::{self, Share};
 use super::definitions::delete_documents;
 use super::hybrid::{self, Both};
+use super::lines::{Fields, Warnings};
 use super::search::{self, Found, Hit};
 use crate::cluster::questions::{Answer, Question, served_of};
 use crate::execution::call::NodeCall;
@@ -112,7 +113,6 @@ impl Question for Search {
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<Found>> {
-        type Fields = Vec<(Vec<u8>, Vec<u8>)>;
         type SentHit =
             (Vec<u8>, f64, Option<Sent>, Option<Vec<u8>>, Option<f64>, Option<Vec<u8>>, Fields);
         let hit = |bytes: Vec<u8>| {
@@ -132,7 +132,7 @@ impl Question for Search {
 }
 
 impl Question for Aggregate {
-    const KIND: &'static str = "aggregate";
+    const KIND: &'static str = "steps";
     type Part = Share;
 
     fn parse(words: Args<'_>) -> Result<Aggregate, CmdError> {
@@ -149,29 +149,26 @@ impl Question for Aggregate {
         let node = call.node.clone();
         let served = served_of(&node, slots);
         let only = only(&node, &served);
-        let share = aggregate::find_share(call, &index, words.from(2), only).await?;
+        let share = aggregate::find_share(call, &index, words.from(2), only).await;
         Ok(settle(&node, served, share))
     }
 
     fn encode(parts: &[Share]) -> Vec<u8> {
-        let parts = parts.iter().map(|part| {
-            let values: Vec<Sent> = part.values.iter().map(sent).collect();
-            (part.rows as u64, values, &part.fields, part.timed_out, part.is_incomplete)
+        let parts = parts.iter().map(|Share { total, rows, fields, warnings, error }| {
+            (total, rows, fields, warnings.timed_out, warnings.is_incomplete, error)
         });
-        let parts: Vec<_> = parts.collect();
-        postcard::to_allocvec(&parts).expect("plain data")
+        postcard::to_allocvec(&parts.collect::<Vec<_>>()).expect("plain data")
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<Share>> {
-        type Fields = Vec<Vec<(Vec<u8>, Vec<u8>)>>;
-        let parts: Vec<(u64, Vec<Sent>, Fields, bool, bool)> = postcard::from_bytes(bytes).ok()?;
-        let part = |(rows, values, fields, timed_out, is_incomplete): (u64, Vec<Sent>, _, _, _)| {
-            let rows = usize::try_from(rows).ok()?;
-            let values: Vec<Value> = values.into_iter().map(received).collect();
-            let fits = values.len().is_multiple_of(rows);
-            fits.then_some(Share { rows, values, fields, timed_out, is_incomplete })
+        type SentShare<'b> = (u64, &'b [u8], Vec<Fields>, bool, bool, Option<String>);
+        let part = |(total, rows, fields, timed_out, is_incomplete, error): SentShare<'_>| {
+            let warnings = Warnings { timed_out, is_incomplete };
+            Share { total, rows: rows.to_vec(), fields, warnings, error }
         };
-        parts.into_iter().map(part).collect()
+        Some(
+            postcard::from_bytes::<Vec<SentShare<'_>>>(bytes).ok()?.into_iter().map(part).collect(),
+        )
     }
 }
 
@@ -220,7 +217,7 @@ impl Question for Hybrid {
     }
 }
 
-type SentCandidate = (Vec<u8>, f64, Vec<Sent>, Vec<(Vec<u8>, Vec<u8>)>);
+type SentCandidate = (Vec<u8>, f64, Vec<Sent>, Fields);
 type SentBoth = ([Vec<SentCandidate>; 2], [bool; 2], bool);
 
 impl Question for Tags {

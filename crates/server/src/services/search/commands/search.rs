@@ -159,8 +159,10 @@ pub(super) async fn look(
     let (mut hits, mut batch) = (request.hits(), Batch::default());
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let how = (request.options.dialect, timeout);
-    let mut looking = Looking::new(index.clone(), run, &request.columns(), how);
-    while looking.step(call, slots, &mut batch).await {
+    let mut looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
+    // The batch learns at once whether rows are wanted at all.
+    hits.add(&mut batch);
+    while looking.step(call, &mut batch).await {
         hits.add(&mut batch);
     }
     hits.add(&mut batch);
@@ -209,12 +211,13 @@ async fn explain(
     });
     let width = run.columns().len();
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
-    let mut looking = Looking::new(index.clone(), run, &[], (request.options.dialect, timeout));
+    let mut looking =
+        Looking::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
     let (mut texts, mut bytes_left, mut has_more) =
         (BTreeMap::new(), call.live.data.string_bytes_max, true);
     while has_more {
         let mut batch = Batch::default();
-        has_more = looking.step(call, None, &mut batch).await;
+        has_more = looking.step(call, &mut batch).await;
         for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
             let text = values[width - 1].bytes().into_owned();
             bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;

@@ -1,0 +1,149 @@
+//! `WITHCURSOR` and `FT.CURSOR`: aggregations that are put aside until their client reads on.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use slotward_commands::CmdError;
+use slotward_search::CursorOptions;
+
+use super::super::SearchIndex;
+use super::aggregate::Pipeline;
+use super::{find, lines};
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// Rows that a cursor gives at once, unless it is told how many.
+const ROWS: usize = 1000;
+/// How long a cursor is kept without being read, and at most.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+/// Cursors of an index at a time.
+const CURSORS_MAX: usize = 128;
+
+/// The cursors of a node. One that is being read is not among them.
+#[derive(Default)]
+pub(crate) struct Cursors(Mutex<Kept>);
+
+#[derive(Default)]
+struct Kept {
+    cursors: BTreeMap<u64, Cursor>,
+    /// Numbers that clients cannot guess would not help them: whoever may read the index may ask it.
+    last: u64,
+}
+
+struct Cursor {
+    index: Box<[u8]>,
+    pipeline: Pipeline,
+    count: usize,
+    idle_max: Duration,
+    read_at: Instant,
+}
+
+impl Cursors {
+    /// Forgets those that nobody has read for too long. Their indexes keep old documents for them.
+    pub(crate) fn tidy(&self) {
+        let is_over = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
+        let over: Vec<_> = self.0.lock().cursors.extract_if(.., is_over).collect();
+        drop(over);
+    }
+
+    /// Takes those of an index away. Each keeps it in memory.
+    pub(crate) fn take_all(&self, index: &[u8]) -> impl Send + use<> {
+        let is_its = |_: &u64, cursor: &mut Cursor| *cursor.index == *index;
+        self.0.lock().cursors.extract_if(.., is_its).collect::<Vec<_>>()
+    }
+
+    /// How many there are, and how many of this index.
+    pub(super) fn count(&self, index: &[u8]) -> (usize, usize) {
+        self.tidy();
+        let kept = self.0.lock();
+        let own = kept.cursors.values().filter(|cursor| *cursor.index == *index);
+        (kept.cursors.len(), own.count())
+    }
+
+    /// Keeps the rest of an answer. Gives the number under which it can be read, or 0 if there is none.
+    pub(super) fn keep(
+        &self,
+        index: &SearchIndex,
+        pipeline: Pipeline,
+        options: CursorOptions,
+    ) -> Result<u64, CmdError> {
+        if pipeline.is_over() {
+            return Ok(0);
+        }
+        if self.count(&index.name).1 >= CURSORS_MAX {
+            return Err(CmdError::text("Too many cursors allocated for this index"));
+        }
+        let cursor = Cursor {
+            index: index.name.clone(),
+            pipeline,
+            count: options.count.unwrap_or(ROWS),
+            idle_max: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
+            read_at: Instant::now(),
+        };
+        let mut kept = self.0.lock();
+        kept.last += 1;
+        let number = kept.last;
+        kept.cursors.insert(number, cursor);
+        Ok(number)
+    }
+
+    fn take(&self, index: &SearchIndex, number: u64) -> Option<Cursor> {
+        let cursors = &mut self.0.lock().cursors;
+        cursors.get(&number).filter(|cursor| cursor.index == index.name)?;
+        cursors.remove(&number).filter(|cursor| cursor.read_at.elapsed() < cursor.idle_max)
+    }
+}
+
+/// Answers with the first rows, and with the cursor for the others.
+pub(super) async fn open(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    mut pipeline: Pipeline,
+    options: CursorOptions,
+) -> CommandResult {
+    reply_rows(call, &mut pipeline, options.count.unwrap_or(ROWS)).await?;
+    let number = call.node.search.cursors.keep(index, pipeline, options)?;
+    call.reply.unsigned(number);
+    Ok(())
+}
+
+/// Writes the reply up to the cursor's number.
+async fn reply_rows(call: &mut NodeCall<'_>, from: &mut Pipeline, count: usize) -> CommandResult {
+    let lines = from.next(call, count).await?;
+    call.reply.array(2);
+    lines::reply(call.reply, &lines, lines.len() as u64, from.warnings);
+    Ok(())
+}
+
+/// `FT.CURSOR READ|DEL name number [COUNT rows]`
+pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
+    let index = find(call, call.arg(2))?;
+    let number = call.int(3).ok().and_then(|number| u64::try_from(number).ok());
+    let number = number.ok_or(CmdError::text("Bad cursor ID"))?;
+    let is_read = call.is_word(1, "READ");
+    let count = match call.argv.len() {
+        _ if call.is_word(1, "DEL") => None,
+        _ if !is_read => return Err(CmdError::text("Unknown subcommand")),
+        4 => None,
+        6 if call.is_word(4, "COUNT") => {
+            let count = call.int(5).ok().and_then(|count| usize::try_from(count).ok());
+            Some(count.filter(|count| *count > 0).ok_or(CmdError::text("Bad value for COUNT"))?)
+        }
+        _ => return Err(CmdError::Syntax),
+    };
+    let search = call.node.search.clone();
+    let mut cursor =
+        search.cursors.take(&index, number).ok_or(CmdError::text("Cursor not found"))?;
+    if !is_read {
+        call.reply.ok();
+        return Ok(());
+    }
+    reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
+    let is_over = cursor.pipeline.is_over();
+    call.reply.unsigned(if is_over { 0 } else { number });
+    if !is_over {
+        let cursor = Cursor { read_at: Instant::now(), ..cursor };
+        search.cursors.0.lock().cursors.insert(number, cursor);
+    }
+    Ok(())
+}

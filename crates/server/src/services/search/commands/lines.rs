@@ -1,0 +1,195 @@
+//! Rows of an aggregation as the reply has them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use slotward_commands::CmdError;
+use slotward_resp::{Protocol, Reply};
+use slotward_search::{AggregateRequest, Dialect, Locator, Row, Value};
+
+use super::super::SearchIndex;
+use super::super::execution::read;
+use super::super::shown::all_fields;
+use super::search::reply_warnings;
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// A row of the reply: names and values.
+pub(super) type Line = Vec<(Arc<[u8]>, Value)>;
+
+/// All fields of a document: names and texts.
+pub(super) type Fields = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Why rows may be missing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Warnings {
+    pub(super) timed_out: bool,
+    /// The index is being built.
+    pub(super) is_incomplete: bool,
+}
+
+/// `LOAD *`: whether rows of the reply have all fields of their documents.
+pub(super) fn loads_all(request: &AggregateRequest) -> bool {
+    request.aggregation.loads_all() && !request.aggregation.is_grouped()
+}
+
+/// All fields of a document. `None` if it is gone.
+pub(super) async fn fields_of(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    locator: Locator,
+    dialect: Dialect,
+) -> Option<Fields> {
+    let key: Box<[u8]> = index.look(|content| content.key(locator).map(Box::from))?;
+    read(call, &key, |view| {
+        let found = view.key(&key);
+        let fields = all_fields(&view.peek(&found)?, dialect).into_iter();
+        Some(fields.map(|(name, text)| (name.into_vec(), text)).collect())
+    })
+    .await
+}
+
+/// Rows of the reply, as far as they are known.
+pub(super) struct Lines {
+    names: Vec<Arc<[u8]>>,
+    index: Arc<SearchIndex>,
+    /// Groups have all their values, also those that are none.
+    is_grouped: bool,
+    /// `LOAD *`: rows have all fields of their documents.
+    loads_all: bool,
+    /// Fields that other nodes have read already, by the rows' places.
+    pub(super) found: Vec<Fields>,
+    dialect: Dialect,
+    lines: VecDeque<Line>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Lines {
+    pub(super) fn new(
+        request: &AggregateRequest,
+        index: &Arc<SearchIndex>,
+        bytes_max: usize,
+    ) -> Lines {
+        Lines {
+            names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
+            index: index.clone(),
+            is_grouped: request.aggregation.is_grouped(),
+            loads_all: loads_all(request),
+            found: Vec::new(),
+            dialect: request.options.dialect,
+            lines: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    /// How many are ready.
+    pub(super) fn len(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Takes so many away, if there are.
+    pub(super) fn take(&mut self, count: usize) -> Vec<Line> {
+        let taken: Vec<Line> = self.lines.drain(..count.min(self.lines.len())).collect();
+        self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
+        taken
+    }
+
+    /// Adds one that is ready.
+    pub(super) fn push(&mut self, line: Line) -> CommandResult {
+        self.bytes += bytes_of(&line);
+        self.lines.push_back(line);
+        if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
+    }
+
+    /// Adds rows that have come out of the steps.
+    pub(super) async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
+        for row in rows {
+            let mut line = Line::new();
+            if self.loads_all {
+                // Its document may have gone meanwhile.
+                let Some(fields) = self.all_fields(call, &row).await else { continue };
+                line = fields;
+            }
+            let known = line.len();
+            for (name, value) in self.names.iter().zip(row.values) {
+                let is_shown = self.is_grouped || !value.is_null();
+                if is_shown && !line[..known].iter().any(|(known, _)| known == name) {
+                    line.push((name.clone(), value));
+                }
+            }
+            self.push(line)?;
+        }
+        Ok(())
+    }
+
+    async fn all_fields(&mut self, call: &mut NodeCall<'_>, row: &Row) -> Option<Line> {
+        let locator = row.locator?;
+        let found = self.found.get_mut(locator.0 as usize).map(std::mem::take);
+        let fields = match found {
+            Some(fields) => fields,
+            None => fields_of(call, &self.index, locator, self.dialect).await?,
+        };
+        Some(fields.into_iter().map(|(name, text)| (Arc::from(name), Value::text(text))).collect())
+    }
+}
+
+/// What a line takes, about.
+fn bytes_of(line: &Line) -> usize {
+    fn inside(value: &Value) -> usize {
+        match value {
+            Value::Null | Value::Number(_) => 0,
+            Value::Text(text) => text.len(),
+            Value::List(values) => values.iter().map(|value| inside(value) + 24).sum(),
+        }
+    }
+    48 + line.iter().map(|(name, value)| name.len() + inside(value) + 48).sum::<usize>()
+}
+
+/// Writes rows of an aggregation, of which there are so many in all.
+pub(super) fn reply(reply: &mut Reply, lines: &[Line], total: u64, warnings: Warnings) {
+    let is_map = reply.protocol() != Protocol::Resp2;
+    if is_map {
+        reply.map(5);
+        reply.bulk(b"attributes");
+        reply.array(0);
+        reply.bulk(b"total_results");
+        reply.unsigned(total);
+        reply.bulk(b"format");
+        reply.bulk(b"STRING");
+        reply.bulk(b"results");
+        reply.array(lines.len());
+    } else {
+        reply.array(1 + lines.len());
+        reply.unsigned(total);
+    }
+    for line in lines {
+        if is_map {
+            reply.map(2);
+            reply.bulk(b"extra_attributes");
+        }
+        reply.map(line.len());
+        for (name, value) in line {
+            reply.bulk(name);
+            reply_value(reply, value);
+        }
+        if is_map {
+            reply.bulk(b"values");
+            reply.array(0);
+        }
+    }
+    if is_map {
+        reply_warnings(reply, warnings.timed_out, warnings.is_incomplete);
+    }
+}
+
+pub(super) fn reply_value(reply: &mut Reply, value: &Value) {
+    match value {
+        Value::List(values) => {
+            reply.array(values.len());
+            values.iter().for_each(|value| reply_value(reply, value));
+        }
+        Value::Null => reply.null(),
+        _ => reply.bulk(&value.bytes()),
+    }
+}
