@@ -95,7 +95,7 @@ fn no_expression_takes_stack_or_memory_without_end() {
         steps.extend([&b"APPLY"[..], b"format('%s%s',@x,@x)", b"AS", b"x"]);
     }
     let mut aggregation = Aggregation::parse(&steps, &definition, &all(&definition), 1).unwrap();
-    let mut batch = Batch { rows: vec![(Locator(1), 1.0)], values: Vec::new() };
+    let mut batch = Batch { rows: vec![(Locator(1), 1.0)], ..Batch::default() };
     let error = aggregation.add(&mut batch).unwrap_err();
     assert_eq!(error.to_string(), "format: the text would be too long");
 }
@@ -112,7 +112,11 @@ fn groups_take_no_more_memory_than_allowed() {
         aggregation.limit_bytes(1_000_000);
         let add = |n: u64| {
             let rows = vec![(Locator(n), 0.0)];
-            aggregation.add(&mut Batch { rows, values: vec![Value::Number(n as f64)] })
+            aggregation.add(&mut Batch {
+                rows,
+                values: vec![Value::Number(n as f64)],
+                ..Batch::default()
+            })
         };
         let error = (0..100_000).map(add).find_map(Result::err).unwrap().to_string();
         assert!(error.contains("more than 1000000 bytes"), "{error}");

@@ -324,11 +324,11 @@ mod tests {
         assert_eq!(Search::decode(&bytes), Some(vec![found]));
         assert_eq!(Search::decode(&bytes[1..]), None);
         let share = Share {
-            rows: 2,
-            values: vec![Value::Null, Value::Number(1.5), Value::text("x"), Value::Number(2.0)],
+            total: 2,
+            rows: vec![0, 200, 7],
             fields: vec![vec![(b"a".to_vec(), b"b".to_vec())]],
-            timed_out: false,
-            is_incomplete: true,
+            warnings: Warnings { timed_out: false, is_incomplete: true },
+            error: Some("why".to_owned()),
         };
         let bytes = Aggregate::encode(std::slice::from_ref(&share));
         assert_eq!(Aggregate::decode(&bytes), Some(vec![share]));
