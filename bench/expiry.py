@@ -5,7 +5,8 @@ those writes, with and without an end for the keys. The writes without one go to
 otherwise, at the rate that was reached before.
 
 Options: --rounds N, --seconds N, --live MS (how long a key lives), --rate N (a second, 0 = as fast as possible),
---hash-tag (all in one slot), --servers NAME,NAME.
+--hash-tag (all in one slot), --workers N (each gets a connection), --together N (keys of one MSETEX, in one slot),
+--servers NAME,NAME.
 """
 
 import argparse
@@ -29,29 +30,36 @@ AT_ONCE = 1000
 NAMES = 2_000_000
 
 
-def batches(live_ms, names, tag):
+def batches(live_ms, names, tag, together):
     """Commands as they are sent: making them takes longer than executing them."""
     end = ("PX", str(live_ms)) if live_ms else ()
-    def name(number):
-        return f"{tag}short:{number:08d}"
-    return [b"".join(encode(("SET", name(number), "value", *end)) for number in range(first, first + AT_ONCE))
-            for first in range(0, names, AT_ONCE)]
+    def command(first):
+        if together == 1:
+            return ("SET", f"{tag}short:{first:08d}", "value", *end)
+        keys = [f"{tag or {first}}short:{number:08d}" for number in range(first, first + together)]
+        return ("MSETEX", together, *(word for key in keys for word in (key, "value")), *end)
+    reply = b"+OK\r\n" if together == 1 else b":1\r\n"
+    return [(b"".join(encode(command(number)) for number in range(first, first + AT_ONCE, together)),
+             len(reply) * AT_ONCE // together) for first in range(0, names, AT_ONCE)]
 
 
-def write(port, seconds, rate, made, live_ms):
+def write(port, seconds, rate, made, live_ms, workers):
     """Writes all the time. Keys a second, and the largest and mean share of those there that had ended."""
-    connection, replies = Connection(port, timeout=120), len(b"+OK\r\n") * AT_ONCE
+    connections = [Connection(port, timeout=120) for _ in range(workers)]
     written, recent, shares = 0, deque(), []
     begun = time.perf_counter()
     look_at = begun + seconds / 4
     while (now := time.perf_counter()) < begun + seconds:
         if rate and (early := begun + written / rate - now) > 0:
             time.sleep(early)
-        connection.send(made[written // AT_ONCE % len(made)])
-        left = replies
-        while left:
-            left -= len(connection.socket.recv(left))
-        written += AT_ONCE
+        for connection in connections:
+            commands, replies = made[written // AT_ONCE % len(made)]
+            connection.send(commands)
+            written += AT_ONCE
+        for connection in connections:
+            left = replies
+            while left:
+                left -= len(connection.socket.recv(left))
         now = time.perf_counter()
         recent.append((now, written))
         while len(recent) > 1 and recent[0][0] < now - live_ms / 1000:
@@ -63,8 +71,9 @@ def write(port, seconds, rate, made, live_ms):
     return written / (time.perf_counter() - begun), max(shares, default=0), sum(shares) / max(1, len(shares))
 
 
-def measure(process, seconds, rate, made, live_ms):
+def measure(process, chosen, rate, made, live_ms):
     """What `write` says, and the waits of others beside it."""
+    seconds = chosen.seconds
     waits, connected = multiprocessing.Queue(), multiprocessing.Barrier(PROBES + 1)
     probes = [multiprocessing.Process(
         target=probe, args=(process.port, seed, seconds, PROBES_PER_SECOND / PROBES, connected, waits))
@@ -72,7 +81,7 @@ def measure(process, seconds, rate, made, live_ms):
     for one in probes:
         one.start()
     connected.wait()
-    said = write(process.port, seconds, rate, made, live_ms)
+    said = write(process.port, seconds, rate, made, live_ms, chosen.workers)
     found = sorted(wait for _ in probes for wait in waits.get())
     for one in probes:
         one.join()
@@ -86,20 +95,22 @@ def main():
     options.add_argument("--live", type=int, default=100)
     options.add_argument("--rate", type=int, default=0)
     options.add_argument("--hash-tag", action="store_true")
+    options.add_argument("--workers", type=int, default=1)
+    options.add_argument("--together", type=int, default=1, choices=[1, 10, 100])
     options.add_argument("--servers", default="slotward,redis,valkey")
     chosen = options.parse_args()
     tag = "{one}" if chosen.hash_tag else ""
-    ending = batches(chosen.live, NAMES, tag)
+    ending = batches(chosen.live, NAMES, tag, chosen.together)
     print(f"{'':10}{'':14}{'keys/s':>10}{'ended: most':>13}{'mean':>7}{'median ms':>11}{'p99':>8}{'p99.9':>8}")
-    for name, process in cpu.in_turn(chosen.servers):
+    for name, process in cpu.in_turn(chosen.servers, "--io-threads", str(chosen.workers)):
         connection, rounds = Connection(process.port), []
         for _ in range(chosen.rounds):
             connection.call("FLUSHALL")
             for number in range(1000):
                 connection.call("SET", f"probe:{number}", "value")
-            (rate, most, mean), waits = measure(process, chosen.seconds, chosen.rate, ending, chosen.live)
+            (rate, most, mean), waits = measure(process, chosen, chosen.rate, ending, chosen.live)
             names = max(AT_ONCE, int(rate * chosen.live / 1000) // AT_ONCE * AT_ONCE)
-            (quiet_rate, _, _), quiet = measure(process, chosen.seconds, rate, batches(0, names, tag), 0)
+            (quiet_rate, _, _), quiet = measure(process, chosen, rate, batches(0, names, tag, chosen.together), 0)
             rounds.append((rate, most, mean, quiet_rate, *waits, *quiet))
         rate, most, mean, quiet_rate, *both = (statistics.median(column) for column in zip(*rounds, strict=True))
         waits, quiet = both[:3], both[3:]

@@ -76,6 +76,10 @@ def memory(commands: Callable[[], Iterable[Command]], count: int) -> Callable[[h
     return measure
 
 
+def bytes_of_document(server: harness.Process, _: int) -> float:
+    return server.call("MEMORY", "USAGE", f"doc:{0:012}")
+
+
 def bytes_per_sample(server: harness.Process, _: int) -> float:
     return server.call("MEMORY", "USAGE", "readings") / SAMPLES
 
@@ -87,6 +91,7 @@ def one(*command: str | int) -> Callable[[], Iterable[Command]]:
 CASES = {
     # First, while the servers are fresh: it is resident memory.
     "JSON, memory": Case(0.3, "B", memory(documents, DOCUMENTS)),
+    "JSON, MEMORY USAGE": Case(0.3, "B", bytes_of_document, documents),
     "JSON.SET": Case(0.6, "µs", per_command("JSON.SET", "doc:__rand_int__", "$", DOCUMENT, keys=DOCUMENTS), documents),
     "JSON.GET": Case(0.6, "µs", per_command("JSON.GET", "doc:__rand_int__", "$.a.b", keys=DOCUMENTS), documents),
     "JSON.NUMINCRBY": Case(
@@ -125,7 +130,7 @@ def main() -> None:
         theirs = [os.environ["REDIS_STACK"], "--port", port, "--bind", harness.HOST, "--save", "", "--dir", folder]
         servers = [harness.node(folder, "--save", "", "--io-threads", "1").start(),
                    harness.Process(theirs, port, folder).start()]
-        print(f"{'':20}{'slotward':>10}{'stack':>10}{'share':>8}{'bar':>6}")
+        print(f"{'':24}{'slotward':>10}{'stack':>10}{'share':>8}{'bar':>6}")
         for name, case in CASES.items():
             if chosen.only and name not in re.split(",(?! )", chosen.only):
                 continue
@@ -135,7 +140,7 @@ def main() -> None:
             figures = [[case.measure(server, chosen.requests) for server in servers] for _ in range(rounds)]
             ours, stack = (statistics.median(column) for column in zip(*figures, strict=True))
             verdict = "met" if round(ours / stack, 2) <= case.bar else "MISSED"
-            print(f"{name:16}{case.unit:>4}{ours:10.2f}{stack:10.2f}{ours / stack:8.2f}{case.bar:6.2f} {verdict}",
+            print(f"{name:20}{case.unit:>4}{ours:10.2f}{stack:10.2f}{ours / stack:8.2f}{case.bar:6.2f} {verdict}",
                   flush=True)
         for server in servers:
             server.kill()
