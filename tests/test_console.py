@@ -159,6 +159,15 @@ def test_nobody_is_shut_out(console, chromium, look, views):
             assert sideways <= 0, f"{view} is {sideways} points wider than the screen"
 
 
+def test_the_nodes_stay_on_their_card_at_every_width(console, chromium):
+    with chromium.page() as page:
+        show(page, console, "topology")
+        for width in (761, 900, 1100, 1280):
+            page.set_viewport_size({"width": width, "height": 800})
+            beyond = page.locator("table.nodes").evaluate("it => it.offsetWidth - it.parentElement.clientWidth")
+            assert beyond <= 1, f"on a screen of {width} points, {beyond} are beside the card"
+
+
 def test_slots_move_by_the_map(console, chromium):
     # By name, as the page has them: the console's order changes with the slots.
     third = sorted(shard["id"] for shard in console.ask("cluster")["shards"])[2]
