@@ -469,11 +469,12 @@ def run(pair, name, peer, count, seed, families, first=()):
         found = pair.run(commands)
         done += pair.compared - before
         if found is not None:
-            commands, found = pair.shrink(commands)
-            if found is None:
-                print(f"{name}: a difference that does not come again", flush=True)
-                differences += 1
-                continue
+            fewer, again = pair.shrink(commands)
+            if again is None:
+                print(f"{name}: the next difference does not come again", flush=True)
+                commands = commands[:found[0] + 1]
+            else:
+                commands, found = fewer, again
             at, ours, theirs = found
             # One bug shows often: told once per command and kind of reply.
             kind = (commands[at][0], repr(ours)[:24], repr(theirs)[:24])
