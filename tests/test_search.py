@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import signal
 import struct
 import threading
 from collections.abc import Callable
@@ -264,8 +265,27 @@ def test_every_node_answers_for_the_cluster(cluster):
     source.call("FLUSHALL")
     assert source.call("FT._LIST") == ["books"], "the definitions are the cluster's"
     target.call("FT.DROPINDEX", "library", "DD")
-    eventually(lambda: all(node.call("FT._LIST") == [] for node in cluster.nodes), "the index to go everywhere")
-    assert sum(node.call("DBSIZE") for node in cluster.nodes) == 0
+    assert [node.call("FT._LIST") for node in cluster.nodes] == [[]] * 6
+    eventually(lambda: sum(node.call("DBSIZE") for node in cluster.nodes) == 0, "the documents to go from the replicas")
+
+
+def test_an_index_or_a_function_is_on_all_nodes_when_the_reply_comes(cluster: Cluster) -> None:
+    master = cluster.master_of("{a}")
+    clients = [node.client() for node in cluster.nodes]
+    for number in range(40):
+        master.call("FT.CREATE", f"index{number}", *SCHEMA)
+        assert [len(client.execute_command("FT._LIST")) for client in clients] == [number + 1] * 6
+        master.call("FUNCTION", "LOAD", f"#!lua name=l{number}\nredis.register_function('f{number}', function() end)")
+        assert [len(client.function_list()) for client in clients] == [number + 1] * 6
+        clients.reverse()
+    # A node that does not answer keeps nobody from a change, and gets it afterwards.
+    frozen = next(node for node in cluster.nodes if node.call("ROLE")[0] != "master")
+    frozen.signal(signal.SIGSTOP)
+    try:
+        master.call("FT.DROPINDEX", "index0")
+    finally:
+        frozen.signal(signal.SIGCONT)
+    eventually(lambda: len(frozen.call("FT._LIST")) == 39, "the node to catch up")
 
 
 def test_masters_group_their_own_documents(cluster: Cluster) -> None:

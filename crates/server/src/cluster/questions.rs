@@ -82,8 +82,9 @@ pub(crate) async fn ask_all<Q: Question>(
     let deadline = Instant::now() + PATIENCE;
     loop {
         let plan = Plan::new(call, &mut left)?;
+        let asker = Asker { node: call.node, worker: call.worker.index.into(), db: call.conn.db };
         let others =
-            plan.others.into_iter().map(|other| other.ask(call, (Q::KIND, words), deadline));
+            plan.others.into_iter().map(|other| other.ask(&asker, (Q::KIND, words), deadline));
         let others: Vec<_> = others.collect();
         let own = question.look(call, &plan.own).await?;
         let mut answers = vec![own];
@@ -110,13 +111,44 @@ pub(crate) async fn ask_all<Q: Question>(
     }
 }
 
+/// Asks the other nodes of the cluster that `wants` chooses, replicas too, something that is about no slots.
+pub(crate) fn ask_nodes(
+    node: &Node,
+    wants: impl Fn(NodeId) -> bool,
+    question: (&str, Args<'_>),
+    deadline: Instant,
+) -> Vec<Asked> {
+    let (map, tls) = (node.slot_map.load(), node.live.load().settings.tls_cluster);
+    let asker = Asker { node, worker: 0, db: DbIndex(0) };
+    let mut nodes = map.topology().visible_to(map.me());
+    nodes.retain(|other| map.me() != Some(other.id) && wants(other.id));
+    let others = nodes.into_iter().map(|other| Other {
+        id: other.id,
+        host: other.host.clone(),
+        port: other.port_for(tls),
+        slots: SlotRanges::new(),
+    });
+    others.map(|other| other.ask(&asker, question, deadline)).collect()
+}
+
+/// Gives the slots that a node has answered for, and its answer; `None` if it does not answer.
+type Asked = oneshot::Receiver<Option<(SlotRanges, Vec<u8>)>>;
+
+/// Where a question comes from.
+struct Asker<'a> {
+    node: &'a Node,
+    /// The worker that waits for the answers.
+    worker: usize,
+    db: DbIndex,
+}
+
 /// Whom to ask for which slots.
 struct Plan {
     own: SlotRanges,
     others: Vec<Other>,
 }
 
-/// Another master.
+/// Another node, and the slots that it is asked about.
 struct Other {
     id: NodeId,
     host: String,
@@ -157,29 +189,30 @@ impl Plan {
 }
 
 impl Other {
-    /// Asks it beside everything else. `None` if it does not answer.
+    /// Asks it beside everything else.
     fn ask(
         self,
-        call: &NodeCall<'_>,
+        asker: &Asker<'_>,
         (kind, question): (&str, Args<'_>),
         deadline: Instant,
-    ) -> oneshot::Receiver<Option<(SlotRanges, Vec<u8>)>> {
+    ) -> Asked {
         let mut out = Vec::new();
-        let settings = &call.live.settings;
+        let live = asker.node.live.load();
+        let settings = &live.settings;
         let user = Some(settings.masteruser.as_slice()).filter(|user| !user.is_empty());
         if !settings.masterauth.is_empty() {
             let words = [Some(b"AUTH".as_slice()), user, Some(settings.masterauth.as_slice())];
             encode_command(&mut out, words.into_iter().flatten().collect::<Vec<_>>());
         }
-        let (db, slots) = (call.conn.db.0.to_string(), self.slots.to_string());
+        let (db, slots) = (asker.db.0.to_string(), self.slots.to_string());
         let mut words: Vec<&[u8]> =
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
         words.extend(question.iter());
         encode_command(&mut out, words);
         let count = if settings.masterauth.is_empty() { 1 } else { 2 };
-        let bytes_max = call.live.data.string_bytes_max + EXTRA_BYTES;
+        let bytes_max = live.data.string_bytes_max + EXTRA_BYTES;
         let (sender, receiver) = oneshot::channel();
-        call.node.spawn_on(usize::from(call.worker.index), move |worker| async move {
+        asker.node.spawn_on(asker.worker, move |worker| async move {
             let node = worker.node.clone();
             let answer = self.answer(&node, (&out, count, bytes_max), deadline).await;
             let answer = answer.inspect_err(|error| {
@@ -225,7 +258,7 @@ impl Other {
         }
     }
 
-    /// Waits for this as long as the node is the master of these slots.
+    /// Waits for this as long as the node is the master of these slots, if there are any.
     async fn while_master<T>(
         &self,
         node: &Node,
@@ -242,7 +275,7 @@ impl Other {
                 map.topology().shards.values().any(|shard| {
                     shard.master.node == self.id && shard.slots.intersects(&self.slots)
                 });
-            if !is_master || Instant::now() > deadline {
+            if !(is_master || self.slots.is_empty()) || Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }

@@ -10,7 +10,7 @@ use slotward_types::{Epoch, Incarnation, Millis};
 
 use super::config::is_secret;
 use super::{ADMIN, container, row};
-use crate::cluster::control::{self, SentinelGroup};
+use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::moves;
 use crate::cluster::questions::{self, Question as _};
 use crate::commands::settings::shared;
@@ -242,6 +242,9 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             kind if kind == search::DropDocuments::KIND.as_bytes() => {
                 questions::answer::<search::DropDocuments>(call).await
+            }
+            kind if kind == HasVersion::KIND.as_bytes() => {
+                questions::answer::<HasVersion>(call).await
             }
             _ => Err(CmdError::text("ERR Such questions are not known here")),
         }

@@ -392,7 +392,7 @@ async fn enter(
 ) -> Result<(), String> {
     let control = node.control.get().ok_or(GONE)?;
     let authority = control.authority.load_full();
-    let Authority::Local { local, .. } = &*authority else {
+    let Authority::Local(local) = &*authority else {
         return Err("ERR this node attends to sentinels already".to_owned());
     };
     local.stand_still(true);

@@ -23,10 +23,11 @@ mod state_file;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::net::UdpSocket;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -53,6 +54,7 @@ pub(crate) use release::{has_note, is_released, leave, on_master, recall};
 pub(crate) use sentinel_group::{Meeting, SentinelGroup};
 use state_file::StateFile;
 use streams::Sentinel;
+pub(crate) use versions::HasVersion;
 
 /// A replica that lacks more than this is not proposed as a possible successor.
 const LAG_BYTES_MAX: u64 = 1 << 20;
@@ -65,15 +67,13 @@ pub(crate) struct ControlHandle {
     /// Changes when the node joins others, or leaves its sentinels.
     authority: ArcSwap<Authority>,
     health: Arc<ArcSwap<Health>>,
+    node: Weak<Node>,
 }
 
 #[derive(Debug)]
 enum Authority {
     Sentinels(mpsc::UnboundedSender<Input>),
-    Local {
-        node: std::sync::Weak<Node>,
-        local: Box<LocalAuthority>,
-    },
+    Local(Box<LocalAuthority>),
     /// The node was released: it is a plain server.
     Nobody,
 }
@@ -84,7 +84,7 @@ const FIRST_WORD: Millis = Millis(1000);
 
 impl ControlHandle {
     fn is_local(&self) -> bool {
-        matches!(**self.authority.load(), Authority::Local { .. })
+        matches!(**self.authority.load(), Authority::Local(_))
     }
 
     /// Tells the agent, if there is one.
@@ -111,15 +111,25 @@ impl ControlHandle {
 
     async fn change_by(&self, by: String, change: ClusterChange) -> Result<String, NotChanged> {
         match &*self.authority.load_full() {
-            Authority::Local { node, local } => {
-                let node = node.upgrade().ok_or(GONE)?;
+            Authority::Local(local) => {
+                let node = self.node.upgrade().ok_or(GONE)?;
                 local.change(&node, change).await
             }
             Authority::Nobody => Err("ERR This instance has cluster support disabled".into()),
             Authority::Sentinels(inbox) => {
+                let awaited = match change {
+                    ClusterChange::SetCommon { kind, version, .. } => {
+                        Some(HasVersion { kind, version: version + 1 })
+                    }
+                    _ => None,
+                };
                 let (to, answer) = oneshot::channel();
                 inbox.send(Input::Change(change, by, to)).map_err(|_| GONE)?;
-                answer.await.map_err(|_| GONE)?
+                let answer = answer.await.map_err(|_| GONE)??;
+                if let Some((awaited, node)) = awaited.zip(self.node.upgrade()) {
+                    awaited.everywhere(&node).await;
+                }
+                Ok(answer)
             }
         }
     }
@@ -228,7 +238,7 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
                 node.hosting.keep_port(port);
             }
-            Authority::Local { node: Arc::downgrade(node), local }
+            Authority::Local(local)
         }
         Some(sentinel_group) => {
             node.pause.hold(Paused::Everything, clock::boot_now() + FIRST_WORD);
@@ -240,7 +250,8 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
         control.authority.store(Arc::new(authority));
         return Ok(());
     }
-    let handle = ControlHandle { authority: ArcSwap::from_pointee(authority), health };
+    let authority = ArcSwap::from_pointee(authority);
+    let handle = ControlHandle { authority, health, node: Arc::downgrade(node) };
     assert!(node.control.set(handle).is_ok(), "the control plane starts once");
     Ok(())
 }
@@ -338,7 +349,7 @@ fn announce(
     let (Some(control), live) = (node.control.get(), node.live.load()) else { return };
     match &**control.authority.load() {
         Authority::Sentinels(_) => control.say(Input::Announce(sentinel_group.cloned(), published)),
-        Authority::Local { local, .. } => {
+        Authority::Local(local) => {
             local.announce(node, registration(&live.settings, local.member(), None));
         }
         Authority::Nobody => {}

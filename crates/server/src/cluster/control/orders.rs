@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_cluster::{Common, CommonKind, Member, Released, SlotMap, Topology};
@@ -96,16 +95,9 @@ impl DataPlaneControl {
 
     /// Whether what was ordered is in force.
     pub(super) fn is_complete(&self) -> bool {
-        let node = &self.node;
-        CommonKind::ALL.iter().all(|kind| {
-            let in_force = match kind {
-                CommonKind::Functions => node.scripts.cluster_version(),
-                CommonKind::Users => node.acl.version(),
-                CommonKind::Settings => node.settings_version.load(Ordering::Acquire),
-                CommonKind::Indexes => node.search.cluster_version(),
-            };
-            in_force == self.common[*kind as usize].get()
-        })
+        let is_in_force =
+            |kind| super::versions::in_force(&self.node, kind) == self.common[kind as usize].get();
+        CommonKind::ALL.into_iter().all(is_in_force)
     }
 
     /// Publishes who owns what; slots are served only by a node that has become their master, in
