@@ -35,6 +35,31 @@ load() {
     redis-benchmark -p "$port" -q -c 50 -r 100000 "$@" >/dev/null
 }
 
+# 128 numbers of four bytes each, which are letters.
+vector() {
+    awk -v seed="$1" 'BEGIN { srand(seed); for (i = 0; i < 128; i++) printf "xx%c?", 97 + int(rand() * 26) }'
+}
+
+# What JSON, time series, sketches and search need. Code that no command runs is made small, not fast.
+prepare() {
+    {
+        cat <<'COMMANDS'
+JSON.SET document $ '{"name":"some","home":{"rooms":2}}'
+BF.RESERVE bloom 0.01 100000
+CF.RESERVE cuckoo 400000
+CMS.INITBYDIM counts 2000 5
+TOPK.RESERVE top 50 2000 7 0.9
+TDIGEST.CREATE digest
+FT.CREATE docs PREFIX 1 doc: SCHEMA body TEXT price NUMERIC shelf TAG
+FT.CREATE vectors PREFIX 1 vector: SCHEMA v VECTOR HNSW 6 TYPE FLOAT32 DIM 128 DISTANCE_METRIC L2
+COMMANDS
+        awk 'BEGIN { for (i = 0; i < 20000; i++) printf "TS.ADD even 17000%05d000 %.1f\n", i, 20 + rand() * 5 }'
+        for number in $(seq 2000); do
+            echo "HSET vector:$number v $(vector "$number")"
+        done
+    } | redis-cli -p "$port" >/dev/null
+}
+
 train() {
     serve "$port" --save '' --appendonly yes --io-threads 1
     serve $((port + 1)) --save '' --replicaof 127.0.0.1 "$port" --io-threads 1
@@ -44,6 +69,7 @@ train() {
     load -n 200000 -P 16 -t ping,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,mset
     load -n 20000 -P 16 -t lrange_100,lrange_300
     load -n 100000 -P 16 -3 GET key:__rand_int__
+    prepare
     # Words are meant below, but no names of files.
     set -f
     while read -r line; do
@@ -107,7 +133,36 @@ EVAL return(redis.call('INCRBY',KEYS[1],ARGV[1])) 1 counter:__rand_int__ 2
 SCAN 0 COUNT 20
 OBJECT ENCODING key:__rand_int__
 CLIENT SETNAME somebody
+JSON.SET json:__rand_int__ $ {"name":"some","age":42,"tags":["a","b"],"home":{"city":"there","rooms":2.5}}
+JSON.GET json:__rand_int__
+JSON.GET json:__rand_int__ $.home.city
+JSON.NUMINCRBY document $.home.rooms 1
+JSON.SET document $.name "other"
+TS.ADD series:__rand_int__ * 21.5 ON_DUPLICATE LAST
+TS.ADD readings 1__rand_int__ 21.__rand_int__ ON_DUPLICATE LAST
+TS.GET readings
+BF.ADD bloom item:__rand_int__
+BF.EXISTS bloom other:__rand_int__
+CF.ADD cuckoo item:__rand_int__
+CF.EXISTS cuckoo other:__rand_int__
+CMS.INCRBY counts item:__rand_int__ 1
+TOPK.ADD top item:__rand_int__
+TDIGEST.ADD digest 1.__rand_int__
+HSET doc:__rand_int__ body words,of,a,text,number,__rand_int__ price __rand_int__ shelf novels
 COMMANDS
+    while read -r line; do
+        # shellcheck disable=SC2086
+        load -n 100 -c 1 $line
+    done <<'QUERIES'
+TS.RANGE even - +
+TS.RANGE even - + AGGREGATION avg 60000
+FT.SEARCH docs words
+FT.SEARCH docs @price:[0,30000] SORTBY price
+FT.SEARCH docs @shelf:{novels} RETURN 1 price
+FT.AGGREGATE docs * GROUPBY 1 @shelf REDUCE COUNT 0 REDUCE AVG 1 @price
+QUERIES
+    # shellcheck disable=SC2016
+    load -n 5000 FT.SEARCH vectors '*=>[KNN 10 @v $q]' PARAMS 2 q "$(vector 0)" DIALECT 2
     set +f
     redis-cli -p "$port" bgsave >/dev/null
     redis-cli -p "$port" bgrewriteaof >/dev/null
