@@ -75,8 +75,17 @@ fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
     text.put_number(time);
     text.put(mark, 3);
     text.put(*b"-", usize::from(millionths < 0));
-    text.put_number(millionths.unsigned_abs() / 1_000_000);
-    let fraction = digits(millionths.unsigned_abs() % 1_000_000 * 100);
+    let millionths = millionths.unsigned_abs();
+    let fraction = if millionths < EIGHT_DIGITS {
+        // Below a hundred, one go gives the digits on both sides of the point.
+        let all = digits(millionths);
+        let zeros = usize::from(all & 0xff == 0);
+        text.put((((all | ZEROS) >> (zeros * 8)) as u16).to_le_bytes(), 2 - zeros);
+        all >> 16
+    } else {
+        text.put_number(millionths / 1_000_000);
+        digits(millionths % 1_000_000 * 100)
+    };
     text.put(*b".", usize::from(fraction != 0));
     text.put((fraction | ZEROS).to_le_bytes(), 8 - fraction.leading_zeros() as usize / 8);
     text.put(*b"\r\n", 2);
@@ -117,7 +126,7 @@ impl Text<'_> {
     }
 
     /// Appends a number of up to 16 digits.
-    #[inline]
+    #[inline(always)]
     fn put_number(&mut self, number: u64) {
         let high = number / EIGHT_DIGITS;
         let first = digits(if high > 0 { high } else { number });

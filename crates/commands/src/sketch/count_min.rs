@@ -131,19 +131,20 @@ fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !call.argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("cms.incrby"));
     }
-    let key = call.key(1);
-    call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
-    let mut items = Vec::new();
-    for at in (2..call.argv.len()).step_by(2) {
-        let times = parse_integer(call.arg(at + 1));
-        let times = times.ok_or(CmdError::text("CMS: Cannot parse number"))?;
-        let times = u64::try_from(times);
-        let times = times.map_err(|_| CmdError::text("CMS: Number cannot be negative"))?;
-        items.push((call.arg(at), times));
+    let (key, argv) = (call.key(1), call.argv);
+    let items = (2..argv.len()).step_by(2).map(|at| {
+        let times =
+            parse_integer(&argv[at + 1]).ok_or(CmdError::text("CMS: Cannot parse number"))?;
+        let negative = |_| CmdError::text("CMS: Number cannot be negative");
+        Ok((&argv[at], u64::try_from(times).map_err(negative)?))
+    });
+    if let Some(error) = items.clone().find_map(Result::<_, CmdError>::err) {
+        call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
+        return Err(error);
     }
     let sketch = call.db.sketch_mut::<CountMin>(&key)?.ok_or(ABSENT)?;
     call.reply.array(items.len());
-    for (item, times) in items {
+    for (item, times) in items.flatten() {
         match sketch.add(item, times) {
             u32::MAX => call.reply.error("CMS: INCRBY overflow"),
             count => call.reply.integer(count.into()),

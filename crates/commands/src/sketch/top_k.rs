@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::block("items", &[ITEM, Arg::integer("increment")]).multiple()],
         summary: "Counts items so many times more. Returns for each the item that it displaced.",
         script: "> TOPK.RESERVE t 1 50 5 0.9\nOK\n> TOPK.INCRBY t a 5 b 3\n1) (nil)\n2) (nil)\n\
-            > TOPK.INCRBY t a 100001\n(error) TopK: increment must be an integer greater or equal to 0 \
+            > TOPK.INCRBY t a 1 b 100001 c 1\n1) (nil)\n2) (error) TopK: increment must be an integer greater or equal to 0 \
             and smaller or equal to 100,000\n",
         ..top_command("topk.incrby", Arity::AtLeast(4), WRITE, increase)
     },
@@ -132,41 +132,42 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Counts items, and replies for each which one it displaced.
+/// Counts items, and replies for each which one it displaced. An error ends the reply.
 fn count_items<'a>(
     call: &mut Call<'_>,
     items: impl ExactSizeIterator<Item = (&'a [u8], u32)>,
+    error: Option<&str>,
 ) -> Result<(), CmdError> {
     let key = call.key(1);
     let sketch = call.db.sketch_mut::<TopK>(&key)?.ok_or(ABSENT)?;
-    call.reply.array(items.len());
+    call.reply.array(items.len() + usize::from(error.is_some()));
     for (item, times) in items {
         call.reply.bulk_or_null(sketch.add(item, times).as_deref());
     }
+    error.into_iter().for_each(|text| call.reply.error(text));
     call.effects.changed(1);
     Ok(())
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let items = call.argv.from(2);
-    count_items(call, items.iter().map(|item| (item, 1)))
+    count_items(call, items.iter().map(|item| (item, 1)), None)
 }
 
 fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
-    const INCREMENT: CmdError = CmdError::text(
-        "TopK: increment must be an integer greater or equal to 0 and smaller or equal to 100,000",
-    );
-    if !call.argv.len().is_multiple_of(2) {
+    const INCREMENT: &str =
+        "TopK: increment must be an integer greater or equal to 0 and smaller or equal to 100,000";
+    let argv = call.argv;
+    if !argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("topk.incrby"));
     }
-    let key = call.key(1);
-    call.db.sketch::<TopK>(&key)?.ok_or(ABSENT)?;
-    let mut items = Vec::new();
-    for at in (2..call.argv.len()).step_by(2) {
-        let times = parse_integer(call.arg(at + 1)).and_then(|times| u32::try_from(times).ok());
-        items.push((call.arg(at), times.filter(|times| *times <= 100_000).ok_or(INCREMENT)?));
-    }
-    count_items(call, items.into_iter())
+    let item = |at: usize| {
+        let times = parse_integer(&argv[at + 1]).and_then(|times| u32::try_from(times).ok());
+        Some((&argv[at], times.filter(|times| *times <= 100_000)?))
+    };
+    let items: Vec<_> = (2..argv.len()).step_by(2).map_while(item).collect();
+    let error = (2 + items.len() * 2 < argv.len()).then_some(INCREMENT);
+    count_items(call, items.into_iter(), error)
 }
 
 fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
