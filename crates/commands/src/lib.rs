@@ -70,6 +70,7 @@ pub use introspect::{
     command_count, command_docs, command_getkeys, command_getkeysandflags, command_info,
     command_list, help, usage,
 };
+pub use json::read::reply_json;
 pub use keys::{Access, Begin, Find, Keys};
 pub use number::{Decimal, format_decimal, parse_double, parse_integer};
 pub use random::Random;

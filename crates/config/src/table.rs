@@ -451,6 +451,8 @@ settings! {
     ]));
     /// The most documents that `FT.SEARCH` returns or leaves out.
     search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, MAX));
+    /// The most rows that `FT.AGGREGATE` returns; from 2147483648 on there is no limit.
+    search_max_aggregate_results: usize = "search-max-aggregate-results", "2147483648" => row(Int(0, MAX));
     /// The most words or tags that a pattern such as `re*` stands for.
     search_max_prefix_expansions: usize = "search-max-prefix-expansions", "200" => row(Int(1, MAX));
     /// Bytes that such a pattern has at least.

@@ -49,6 +49,8 @@ pub enum Item<'d> {
     Number(f64),
     /// A boolean of a JSON document.
     Bool(bool),
+    /// An array of numbers among several values of a JSON document: one of its vectors.
+    Numbers(Cow<'d, [f64]>),
     /// What no field can take, such as an object.
     Other,
 }

@@ -44,7 +44,7 @@ mod text;
 mod value;
 mod vector;
 
-pub use aggregate::{Aggregation, Row, Source};
+pub use aggregate::{Aggregation, Presence, Row, Source};
 pub use definition::{
     Definition, FIELDS_MAX, Field, FieldKind, HnswOptions, IndexOptions, KeyType, Language, Metric,
     NumberType, Synonyms, TEXT_FIELDS_MAX, TagOptions, TextOptions, VectorAlgorithm, VectorOptions,
@@ -58,11 +58,11 @@ pub use index::{Failures, Index, Sizes};
 pub use plan::Scorer;
 pub use query::{Dialect, PatternLimits, Query, QueryOptions};
 pub use request::{
-    AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions, Returned,
-    SearchRequest, Settings, SortBy,
+    AddRequest, AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions,
+    Returned, SearchRequest, Settings, SortBy,
 };
 pub use run::{Batch, Column, Run};
 pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
 pub use text::StopWords;
-pub use value::Value;
+pub use value::{Matches, Value};

@@ -6,7 +6,7 @@ use crate::definition::KeyType;
 use crate::documents::Pin;
 use crate::fields::{NumericField, values_of};
 use crate::index::{Columns, Index};
-use crate::plan::{Cursor, Prepared, Scoring, Step, WINDOW, Window, marked};
+use crate::plan::{Cursor, Marks, Prepared, Scoring, Step, WINDOW, Window, marked};
 use crate::run::{Batch, Column, Threshold};
 use crate::value::Value;
 
@@ -54,7 +54,8 @@ impl Read<'_> {
         let is_plain = self.nearest.is_none()
             && self.only.is_none()
             && self.payload.is_none()
-            && !self.columns.contains(&Column::Explanation);
+            && !self.columns.contains(&Column::Explanation)
+            && !self.columns.contains(&Column::Terms);
         if is_plain && *budget >= WINDOW && self.cursor.suits_windows(self.scoring.as_ref(), end) {
             self.in_windows(next, end, budget, found)
         } else {
@@ -107,13 +108,19 @@ impl Read<'_> {
             let (mut marks, base) = (window.read(&mut self.cursor), window.base());
             documents.keep_seen(self.pin, base, &mut marks);
             (next, *budget) = (until, budget.saturating_sub(window.steps));
+            if let Found::Rows { batch, .. } = found
+                && let Threshold::Score(last) = batch.threshold
+                && !window.has_no_scores()
+            {
+                // Nearly all are only counted, and that is quicker together.
+                let above = window.above(marks, last);
+                batch.counted += self.count(std::array::from_fn(|at| marks[at] & !above[at]), base);
+                marks = above;
+            }
             let wanted = marked(marks, base).filter(|doc| self.is_in_partitions(*doc));
             match found {
                 Found::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
-                    batch.counted += match self.partitions {
-                        Some(_) => wanted.count() as u64,
-                        None => marks.iter().map(|word| u64::from(word.count_ones())).sum(),
-                    };
+                    batch.counted += self.count(marks, base);
                 }
                 _ => {
                     let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
@@ -123,6 +130,14 @@ impl Read<'_> {
             }
         }
         None
+    }
+
+    /// How many of the marked documents are wanted.
+    fn count(&self, marks: Marks, base: u32) -> u64 {
+        match self.partitions {
+            Some(_) => marked(marks, base).filter(|doc| self.is_in_partitions(*doc)).count() as u64,
+            None => marks.iter().map(|word| u64::from(word.count_ones())).sum(),
+        }
     }
 
     /// A document whose text has changed takes its vector along to its new number. So the nearest are found under
@@ -202,6 +217,11 @@ impl Read<'_> {
                     Some(Prepared::Near(near)) => distance(Some(near), doc),
                     _ => Value::Null,
                 },
+                Column::Terms => {
+                    let mut terms = Vec::new();
+                    self.cursor.terms(doc, &mut terms);
+                    if terms.is_empty() { Value::Null } else { Value::List(terms.into()) }
+                }
                 Column::Load => Value::Null,
             });
         }

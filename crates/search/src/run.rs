@@ -20,6 +20,9 @@ const BATCH_ROWS: usize = WINDOW as usize;
 /// The most nearest vectors that are kept while they are looked for.
 const NEAREST_MAX: usize = 1_000_000;
 
+/// The name under which rows have the terms of the query that fit. No expression can spell it.
+pub(crate) const TERMS: &[u8] = b"matched terms";
+
 /// What a row of the answer has.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Column {
@@ -33,6 +36,8 @@ pub enum Column {
     Score,
     /// How the score comes about, as lines of a text.
     Explanation,
+    /// The terms of the query that the document has.
+    Terms,
     /// Something that only the document has. The caller puts it in.
     Load,
 }
@@ -138,13 +143,21 @@ impl Run {
         self.payload = (self.scorer == Some(Scorer::Hamming)).then(|| payload.into());
     }
 
-    /// Has a column show texts as the documents have them. JSON documents have lists of them, if those are wanted.
-    pub(crate) fn as_written(&mut self, index: &Index, column: usize, wants_lists: bool) {
+    /// Has a column show texts as the documents have them. Of a JSON array the index knows only the elements.
+    pub(crate) fn as_written(&mut self, index: &Index, column: usize) {
         let Column::Field(field) = self.columns[column] else { return };
-        let has_lists = index.definition.key_type == KeyType::Json
-            && !matches!(index.fields[field].columns, Columns::Numeric(_));
         self.columns[column] =
-            if wants_lists && has_lists { Column::Load } else { Column::Written(field) };
+            if index.fields[field].has_lists { Column::Load } else { Column::Written(field) };
+    }
+
+    /// Has a column show all that its JSON path leads to. As in Redis, single `SORTABLE` values stand for themselves.
+    pub(crate) fn with_matches(&mut self, index: &Index, column: usize) {
+        let (Column::Field(field) | Column::Written(field)) = self.columns[column] else { return };
+        if index.definition.key_type == KeyType::Json
+            && (index.fields[field].has_lists || !index.definition.fields[field].sortable)
+        {
+            self.columns[column] = Column::Load;
+        }
     }
 
     /// Has rows end with an [explanation](Column::Explanation). Its parts are indented by a space for each level.
@@ -275,6 +288,9 @@ fn column(index: &Index, query: &Query, preparation: &Preparation, name: &[u8]) 
     }
     if name == b"__score" {
         return Column::Score;
+    }
+    if name == TERMS {
+        return Column::Terms;
     }
     match index.definition.field(name) {
         Some(field) if index.has_values(field) => Column::Field(field),

@@ -19,12 +19,29 @@ pub enum Value {
     Text(Arc<[u8]>),
     /// Several values.
     List(Arc<[Value]>),
+    /// All that a JSON path leads to, from dialect 3 on.
+    Matches(Arc<Matches>),
+}
+
+/// All that a JSON path leads to. Steps work with the first value, and clients see all.
+#[derive(Debug, PartialEq)]
+pub struct Matches {
+    /// The first value: none, a number or a text.
+    pub first: Value,
+    /// A JSON array of all values.
+    pub json: Box<[u8]>,
 }
 
 impl Value {
     /// A text.
     pub fn text(text: impl AsRef<[u8]>) -> Value {
         Value::Text(text.as_ref().into())
+    }
+
+    /// What steps work with: itself, or the first of several matches.
+    #[inline]
+    pub fn plain(&self) -> &Value {
+        if let Value::Matches(matches) = self { &matches.first } else { self }
     }
 
     /// Whether it is none.
@@ -35,10 +52,10 @@ impl Value {
     /// A number, or a text that is one.
     #[inline]
     pub fn number(&self) -> Option<f64> {
-        match self {
+        match self.plain() {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse::<f64>(text),
-            Value::Null | Value::List(_) => None,
+            Value::Null | Value::List(_) | Value::Matches(_) => None,
         }
     }
 
@@ -49,6 +66,7 @@ impl Value {
             Value::Number(number) => Cow::Owned(Shown(*number).to_string().into_bytes()),
             Value::Text(text) => Cow::Borrowed(text),
             Value::List(values) => values.first().map_or(Cow::Borrowed(b""), Value::bytes),
+            Value::Matches(matches) => Cow::Borrowed(&matches.json),
         }
     }
 
@@ -58,6 +76,7 @@ impl Value {
             Value::Null => return None,
             Value::Number(_) => b"#",
             Value::Text(_) | Value::List(_) => b"$",
+            Value::Matches(matches) => return matches.first.sort_key(),
         };
         Some([sign, &*self.bytes()].concat())
     }
@@ -69,12 +88,13 @@ impl Value {
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             Value::List(values) => !values.is_empty(),
+            Value::Matches(matches) => matches.first.is_true(),
         }
     }
 
     /// The order in which rows are sorted.
     pub(crate) fn order(&self, other: &Value) -> Ordering {
-        match (self, other) {
+        match (self.plain(), other.plain()) {
             (Value::Number(a), Value::Number(b)) => a.total_cmp(b),
             (Value::Text(a), Value::Text(b)) => a.cmp(b),
             (Value::List(a), Value::List(b)) => {
@@ -93,17 +113,21 @@ impl Value {
             Value::Number(_) => 1,
             Value::Text(_) => 2,
             Value::List(_) => 3,
+            Value::Matches(matches) => matches.first.rank(),
         }
     }
 
     /// Bytes behind it, with those that others share.
-    pub(crate) fn heap_bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         match self {
             Value::Null | Value::Number(_) => 0,
             Value::Text(text) => text.len() + 16,
             Value::List(values) => {
                 let inside: usize = values.iter().map(Value::heap_bytes).sum();
                 inside + size_of_val(&**values) + 16
+            }
+            Value::Matches(matches) => {
+                matches.first.heap_bytes() + matches.json.len() + size_of::<Matches>() + 16
             }
         }
     }

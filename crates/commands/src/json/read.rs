@@ -306,6 +306,11 @@ fn reply_marked(reply: &mut Reply, value: Value<'_>) {
     }
 }
 
+/// Writes a JSON value with all that is in it, in the types of RESP3.
+pub fn reply_json(reply: &mut Reply, value: Value<'_>) {
+    reply_value(reply, value, Form::Values);
+}
+
 /// A value in the types of RESP3.
 pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: Form) {
     match value.get() {

@@ -4,6 +4,9 @@ use super::functions::Function;
 use crate::error::{SearchError, text};
 use crate::value::Value;
 
+/// The most terms that `matched_terms` gives.
+const TERMS_MAX: usize = 100;
+
 /// An expression over the values of a row.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Expression {
@@ -13,6 +16,8 @@ pub(crate) enum Expression {
     Call(Function, Vec<Expression>),
     Binary(Operator, Box<[Expression; 2]>),
     Not(Box<Expression>),
+    /// `matched_terms`: the place of the terms in the row, and how many are wanted.
+    Terms(usize, Option<Box<Expression>>),
 }
 
 /// What stands between two values.
@@ -59,7 +64,7 @@ impl Expression {
                     Operator::And if !left.is_true() => false.into(),
                     Operator::Or if left.is_true() => true.into(),
                     Operator::And | Operator::Or => right.evaluate(row)?.is_true().into(),
-                    _ => operator.apply(&left, &right.evaluate(row)?)?,
+                    _ => operator.apply(left.plain(), right.evaluate(row)?.plain())?,
                 }
             }
             Expression::Call(Function::Exists, arguments) => {
@@ -70,9 +75,21 @@ impl Expression {
                 };
                 arguments.iter().all(exists).into()
             }
+            // Only the branch that is taken has to have a value.
+            Expression::Call(Function::Case, arguments) => {
+                arguments[if arguments[0].accepts(row)? { 1 } else { 2 }].evaluate(row)?
+            }
+            Expression::Terms(place, most) => {
+                let Value::List(terms) = &row[*place] else { return Ok(Value::Null) };
+                let most = most.as_ref().map(|most| most.evaluate(row)).transpose()?;
+                let most = most.and_then(|most| most.number()).filter(|most| *most >= 1.0);
+                let most = most.map_or(TERMS_MAX, |most| TERMS_MAX.min(most as usize));
+                Value::List(terms[..terms.len().min(most)].into())
+            }
             Expression::Call(function, arguments) => {
-                let values = arguments.iter().map(|argument| argument.evaluate(row));
-                function.call(&values.collect::<Result<Vec<_>, _>>()?)?
+                let values =
+                    arguments.iter().map(|argument| Ok(argument.evaluate(row)?.plain().clone()));
+                function.call(&values.collect::<Result<Vec<_>, SearchError>>()?)?
             }
         })
     }

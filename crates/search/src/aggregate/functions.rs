@@ -49,6 +49,8 @@ functions! {
     ToNumber "to_number" 1 1,
     ToStr "to_str" 1 1,
     Exists "exists" 1 1,
+    Case "case" 3 3,
+    MatchedTerms "matched_terms" 0 1,
     GeoDistance "geodistance" 2 4,
     TimeFmt "timefmt" 1 2,
     ParseTime "parsetime" 2 2,
@@ -118,7 +120,9 @@ impl Function {
                 }
             },
             Function::ToStr => Value::text(first.bytes()),
-            Function::Exists => (!first.is_null()).into(),
+            Function::Exists | Function::Case | Function::MatchedTerms => {
+                unreachable!("expressions evaluate these themselves")
+            }
             Function::GeoDistance => geo_distance(arguments)?,
             Function::TimeFmt => {
                 let format = arguments.get(1).map(Value::bytes);

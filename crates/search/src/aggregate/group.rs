@@ -78,8 +78,12 @@ impl Grouping {
         let mut groups: Vec<Vec<Value>> = vec![Vec::new()];
         for place in &self.keys {
             let value = &row[*place];
-            let values =
-                if let Value::List(values) = value { values } else { std::slice::from_ref(value) };
+            let values = match value {
+                // The row is not lost: it is one without a value.
+                Value::List(values) if values.is_empty() => &[Value::Null],
+                Value::List(values) => &values[..],
+                _ => std::slice::from_ref(value),
+            };
             if groups.len() * values.len() > GROUPS_OF_ROW_MAX {
                 return Err(SearchError::new("GROUPBY: the lists of a row have too many values"));
             }

@@ -42,15 +42,20 @@ impl Aggregation {
     /// Leaves only what is done with rows of the parts.
     #[must_use]
     pub fn into_whole(mut self) -> Aggregation {
-        let mut from = self.first_keeper();
+        // Each part has found as many of the nearest as are wanted of all.
+        self = self.nearest_first();
+        self.role = Role::Whole(self.first_keeper());
+        self
+    }
+
+    /// Has the rows of a `KNN` begin in the order of their distances.
+    #[must_use]
+    pub fn nearest_first(mut self) -> Aggregation {
         if let Some((place, count)) = self.nearest {
-            // Each part has found as many as are wanted of all.
             let keys = vec![SortKey::Value(place, false)];
             let order = Order { keys, null_is_least: false, last_first: false };
             self.steps.insert(0, Step::Sort(Sorter::new(order, count)));
-            from = 0;
         }
-        self.role = Role::Whole(from);
         self
     }
 

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 pub(crate) use expression::Expression;
 use group::Grouping;
 use merge::Role;
+use reducer::ReducerKind;
 pub use row::Row;
 pub(crate) use sort::{Order, SortKey, Sorter};
 pub use steps::Source;
@@ -32,7 +33,7 @@ use crate::arguments::Arguments;
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
 use crate::query::Query;
-use crate::run::Batch;
+use crate::run::{Batch, TERMS};
 use crate::value::Value;
 
 /// Bytes that groups and sorted rows may take unless the caller says something else.
@@ -56,6 +57,17 @@ pub struct Aggregation {
     role: Role,
     /// The place of the distance, if the query wants so many nearest vectors.
     nearest: Option<(usize, usize)>,
+}
+
+/// When a row of the reply has a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// Also if it is none: a step has made it.
+    Always,
+    /// If its document has it.
+    IfAny,
+    /// It is only for the steps.
+    Never,
 }
 
 #[derive(Debug)]
@@ -118,6 +130,47 @@ impl Aggregation {
     /// The names of the values of the rows that come out.
     pub fn names(&self) -> &[Box<[u8]>] {
         &self.names
+    }
+
+    /// When the reply has each of these values.
+    pub fn presences(&self) -> Vec<Presence> {
+        let mut presences = vec![Presence::Always; self.names.len()];
+        if !self.is_grouped() {
+            for source in &self.sources {
+                presences[source.place] =
+                    if *source.name == *TERMS { Presence::Never } else { Presence::IfAny };
+            }
+        }
+        presences
+    }
+
+    /// Whether a value that rows come with may reach the reply as it is.
+    pub(crate) fn shows(&self, source: &Source) -> bool {
+        let grouping = self.steps.iter().find_map(|step| match step {
+            Step::Group(grouping) => Some(grouping),
+            _ => None,
+        });
+        grouping.is_none_or(|grouping| {
+            let mut reducers = grouping.reducers.iter().filter(|one| one.place == source.place);
+            grouping.keys.contains(&source.place)
+                || reducers
+                    .any(|one| matches!(one.kind, ReducerKind::First(_) | ReducerKind::Sample(_)))
+        })
+    }
+
+    /// Lets at most so many rows come out.
+    ///
+    /// # Errors
+    /// When a `LIMIT` asks for more.
+    pub(crate) fn limit_rows(&mut self, most: Option<usize>) -> Result<(), SearchError> {
+        let Some(most) = most else { return Ok(()) };
+        if self.steps.iter().any(
+            |step| matches!(step, Step::Limit { left, .. } if *left > most.max(steps::SORTED_ROWS)),
+        ) {
+            return Err(SearchError::new(format!("LIMIT exceeds maximum of {most}")));
+        }
+        self.steps.push(Step::Limit { skip: 0, left: most });
+        Ok(())
     }
 
     /// `LOAD *`: whether documents are wanted with all their fields.

@@ -6,6 +6,7 @@ use super::expression::{Expression, Operator};
 use super::functions::Function;
 use crate::arguments::parse;
 use crate::error::{SearchError, text};
+use crate::run::TERMS;
 use crate::value::Value;
 
 /// The deepest nesting. The stack is used for each level, here and when a row is looked at.
@@ -84,6 +85,10 @@ impl<'e> Parser<'e, '_> {
                 self.at += 1;
                 Expression::Not(self.operand()?.into())
             }
+            Some(b'+') => {
+                self.at += 1;
+                self.operand()?
+            }
             Some(b'-') => {
                 self.at += 1;
                 match self.operand()? {
@@ -140,6 +145,9 @@ impl<'e> Parser<'e, '_> {
             if name == b"NULL" {
                 return Ok(Expression::Constant(Value::Null));
             }
+            if name.eq_ignore_ascii_case(b"inf") {
+                return Ok(Expression::Constant(Value::Number(f64::INFINITY)));
+            }
             return Err(SearchError::new(format!("Unknown symbol '{}'", text(name))));
         }
         self.at += 1;
@@ -164,6 +172,9 @@ impl<'e> Parser<'e, '_> {
         if !function.takes(arguments.len()) {
             let name = text(name);
             return Err(SearchError::new(format!("Invalid arguments for function '{name}'")));
+        }
+        if function == Function::MatchedTerms {
+            return Ok(Expression::Terms((self.resolve)(TERMS)?, arguments.pop().map(Box::new)));
         }
         Ok(Expression::Call(function, arguments))
     }

@@ -234,6 +234,7 @@ impl Distinct {
 
     /// Tells how many bytes more there are.
     pub(super) fn add(&mut self, value: &Value) -> usize {
+        let value = value.plain();
         match value {
             Value::Null => return 0,
             Value::List(values) => return values.iter().map(|value| self.add(value)).sum(),
@@ -253,10 +254,10 @@ impl Distinct {
 
 /// Whether two values are in the same group.
 pub(super) fn are_same(a: &Value, b: &Value) -> bool {
-    match (a, b) {
+    match (a.plain(), b.plain()) {
         (Value::Text(a), Value::Text(b)) => Arc::ptr_eq(a, b) || a == b,
         (Value::Number(a), Value::Number(b)) => a == b || (a.is_nan() && b.is_nan()),
-        _ => a == b,
+        (a, b) => a == b,
     }
 }
 
@@ -271,5 +272,6 @@ pub(super) fn hash(hasher: &FixedState, value: &Value) -> u64 {
         Value::List(values) => {
             values.iter().fold(2, |all, value| all.rotate_left(7) ^ hash(hasher, value))
         }
+        Value::Matches(matches) => hash(hasher, &matches.first),
     }
 }

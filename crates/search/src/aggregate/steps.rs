@@ -9,6 +9,7 @@ use crate::arguments::{Arguments, parse};
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
 use crate::query::Query;
+use crate::run::TERMS;
 
 /// The most steps: a row goes through all of them.
 const STEPS_MAX: usize = 1000;
@@ -17,7 +18,7 @@ const STEPS_MAX: usize = 1000;
 const NAMES_MAX: usize = 1000;
 
 /// Sorted rows that the answer has if nobody says.
-const SORTED_ROWS: usize = 10;
+pub(super) const SORTED_ROWS: usize = 10;
 
 /// A value that rows bring from the index or from the document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Source {
     /// Whether `LOAD` has asked for it.
     pub(crate) is_loaded: bool,
     /// Where it stands in a row.
-    pub(super) place: usize,
+    pub(crate) place: usize,
 }
 
 /// Steps that have been read so far.
@@ -150,7 +151,7 @@ impl<'d> Steps<'d> {
         }
         let is_given = self.loads_all
             || self.definition.field(name).is_some()
-            || [&b"__key"[..], b"__score"].contains(&name);
+            || [&b"__key"[..], b"__score", TERMS].contains(&name);
         (self.width.is_none() && is_given).then(|| self.add_source(name, name))
     }
 
@@ -286,7 +287,11 @@ impl<'d> Steps<'d> {
                 return Err(SearchError::arguments("GROUPBY", &why));
             };
             let missing = || SearchError::new(format!("No such property `{}`", text(name)));
-            keys.push(self.find(name).ok_or_else(missing)?);
+            let place = self.find(name).ok_or_else(missing)?;
+            if keys.contains(&place) {
+                return Err(twice(name));
+            }
+            keys.push(place);
             names.push(name.into());
         }
         let mut reducers = Vec::new();
@@ -303,9 +308,7 @@ impl<'d> Steps<'d> {
                 default_name(name, list).into()
             };
             if names.contains(&name) {
-                let name = text(&name);
-                let text = format!("Property `{name}` specified more than once");
-                return Err(SearchError::new(text));
+                return Err(twice(&name));
             }
             names.push(name);
         }
@@ -441,6 +444,10 @@ pub(crate) fn limit(arguments: &mut Arguments<'_>) -> Result<(usize, usize), Sea
         (Some(offset), Some(count)) => Ok((offset, count)),
         _ => Err(SearchError::new("LIMIT needs two numeric arguments")),
     }
+}
+
+fn twice(name: &[u8]) -> SearchError {
+    SearchError::new(format!("Property `{}` specified more than once", text(name)))
 }
 
 /// What a reducer's result is called if nobody says.

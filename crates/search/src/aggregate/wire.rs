@@ -1,12 +1,13 @@
 //! Rows on their way to another node.
 
 use super::Row;
-use crate::value::Value;
+use crate::value::{Matches, Value};
 
 const NULL: u8 = 0;
 const NUMBER: u8 = 1;
 const TEXT: u8 = 2;
 const LIST: u8 = 3;
+const MATCHES: u8 = 4;
 
 /// Lists in lists: reducers know no deeper ones.
 const DEPTH_MAX: usize = 4;
@@ -43,6 +44,10 @@ fn write_values(values: &[Value], out: &mut Vec<u8>) {
                 out.push(LIST);
                 write_values(values, out);
             }
+            Value::Matches(matches) => {
+                out.push(MATCHES);
+                write_values(&[matches.first.clone(), Value::text(&matches.json)], out);
+            }
         }
     }
 }
@@ -63,6 +68,10 @@ fn read_values(input: &mut &[u8], depth: usize) -> Option<Vec<Value>> {
                 Value::text(text)
             }
             LIST if depth < DEPTH_MAX => Value::List(read_values(input, depth + 1)?.into()),
+            MATCHES if depth < DEPTH_MAX => {
+                let [first, json] = read_values(input, depth + 1)?.try_into().ok()?;
+                Value::Matches(Matches { first, json: json.bytes().into() }.into())
+            }
             _ => return None,
         });
     }
@@ -82,7 +91,8 @@ mod tests {
     #[test]
     fn rows_arrive_as_they_were() {
         let list = Value::List(vec![Value::Null, Value::text("x")].into());
-        let values = vec![Value::Number(1.5), Value::text(""), list, Value::Null];
+        let matches = Value::Matches(Matches { first: 1.0.into(), json: b"[1]"[..].into() }.into());
+        let values = vec![Value::Number(1.5), Value::text(""), list, matches, Value::Null];
         let row = Row { locator: None, score: 2.0, values };
         let mut bytes = Vec::new();
         row.write(&mut bytes);

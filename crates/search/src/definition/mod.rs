@@ -105,6 +105,31 @@ impl Definition {
         self.fields.iter().position(|field| *field.name == *name)
     }
 
+    /// Where a document names its language.
+    pub fn language_source(&self) -> Option<&[u8]> {
+        self.source(self.language_field.as_deref(), b"__language")
+    }
+
+    /// Where a document names its score.
+    pub fn score_source(&self) -> Option<&[u8]> {
+        self.source(self.score_field.as_deref(), b"__score")
+    }
+
+    /// Where a document has its payload.
+    pub fn payload_source(&self) -> Option<&[u8]> {
+        self.source(self.payload_field.as_deref(), b"__payload")
+    }
+
+    /// All three. They say something about a document, and replies do not show them among its fields.
+    pub fn own_sources(&self) -> impl Iterator<Item = &[u8]> {
+        [self.language_source(), self.score_source(), self.payload_source()].into_iter().flatten()
+    }
+
+    /// Hashes have it where `FT.ADD` writes it, unless the definition says something else.
+    fn source<'s>(&self, named: Option<&'s [u8]>, usual: &'s [u8]) -> Option<&'s [u8]> {
+        named.or((self.key_type == KeyType::Hash).then_some(usual))
+    }
+
     /// Whether a key with this name is indexed, if it has the right type.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))

@@ -84,6 +84,8 @@ impl Definition {
             b"SKIPINITIALSCAN" => options.skip_initial_scan = true,
             // Indexing never holds up writers, with this word or without.
             b"ASYNC" => {}
+            // The module's first version had such an index.
+            b"NOSCOREIDX" => {}
             b"TEMPORARY" => self.temporary_seconds = Some(arguments.number("TEMPORARY")?),
             b"STOPWORDS" => self.stop_words = StopWords::new(arguments.list("STOPWORDS")?),
             _ => return Err(SearchError::new(format!("Unknown argument `{}`", text(word)))),
@@ -141,11 +143,14 @@ impl Definition {
             }
         };
         while options.read(arguments) {}
+        let keeps_case = matches!(&kind, FieldKind::Tag(tag) if tag.case_sensitive);
         let mut field = Field {
             source: source.into(),
             name: name.into(),
-            // Numbers and JSON are never changed for sorting.
-            unnormalized: kind == FieldKind::Numeric || self.key_type == KeyType::Json,
+            // Numbers, JSON and tags whose case counts are never changed for sorting.
+            unnormalized: kind == FieldKind::Numeric
+                || keeps_case
+                || self.key_type == KeyType::Json,
             kind,
             sortable: false,
             no_index: false,

@@ -95,7 +95,7 @@ fn place(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
     let (Some(Some(longitude)), Some(Some(latitude)), None) =
         (numbers.next(), numbers.next(), numbers.next())
     else {
-        return Err(SearchError::new(format!("Invalid geo string: '{}'", show(text))));
+        return Err(SearchError::new("Invalid geo string"));
     };
     if !is_place((longitude, latitude)) {
         return Err(SearchError::new(format!(
@@ -113,6 +113,7 @@ fn shape(surface: Surface, raw: &Raw<'_>) -> Result<Shape, SearchError> {
         .map_err(|why| SearchError::new(format!("Error indexing geoshape: {why}")))
 }
 
+/// One vector, or the numbers of several in a row.
 fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, SearchError> {
     match raw {
         Raw::One(Item::Text(blob)) if blob.len() == options.bytes() => {
@@ -123,6 +124,17 @@ fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, 
             blob.len(),
             options.bytes()
         ))),
+        Raw::List(items) if items.iter().all(|item| matches!(item, Item::Numbers(_))) => {
+            let mut all = Vec::new();
+            for item in items {
+                let Item::Numbers(numbers) = item else { continue };
+                if numbers.len() != options.dimensions {
+                    return Err(wrong_length(options, numbers.len()));
+                }
+                all.extend_from_slice(numbers);
+            }
+            Ok(Content::Numbers(all))
+        }
         Raw::List(items) if items.len() == options.dimensions => {
             let numbers = items.iter().map(|item| match item {
                 Item::Number(number) => Ok(*number),
@@ -130,13 +142,13 @@ fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, 
             });
             Ok(Content::Numbers(numbers.collect::<Result<_, _>>()?))
         }
-        Raw::List(items) => Err(SearchError::new(format!(
-            "Invalid vector length. Expected {}, got {}",
-            options.dimensions,
-            items.len()
-        ))),
+        Raw::List(items) => Err(wrong_length(options, items.len())),
         _ => Err(SearchError::new("Invalid JSON type for a vector")),
     }
+}
+
+fn wrong_length(options: &VectorOptions, len: usize) -> SearchError {
+    SearchError::new(format!("Invalid vector length. Expected {}, got {len}", options.dimensions))
 }
 
 /// The field cannot take this kind of value.
@@ -147,6 +159,7 @@ fn unfit(item: &Item<'_>) -> SearchError {
         }
         Item::Number(_) => "Invalid JSON type: Numeric type can represent only NUMERIC field",
         Item::Bool(_) => "Invalid JSON type: Boolean type can be represent only TAG field",
+        Item::Numbers(_) => "Invalid JSON type: Only a VECTOR field takes arrays in an array",
         Item::Other => "Invalid JSON type: Object type is not supported",
     })
 }

@@ -3,7 +3,8 @@
 use crate::aggregate::Expression;
 use crate::definition::Definition;
 use crate::document::{Content, Document, Item};
-use crate::error::SearchError;
+use crate::error::{SearchError, text as show};
+use crate::run::TERMS;
 use crate::value::Value;
 
 /// What the expression calls the document's key.
@@ -23,9 +24,25 @@ impl Filter {
     /// # Errors
     /// When it is none.
     pub(crate) fn parse(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
+        Filter::read(text, definition, true)
+    }
+
+    /// Reads an expression that names only fields of the index.
+    ///
+    /// # Errors
+    /// When it is none, or names another field.
+    pub(crate) fn over_fields(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
+        Filter::read(text, definition, false)
+    }
+
+    fn read(text: &[u8], definition: &Definition, takes_all: bool) -> Result<Filter, SearchError> {
         let mut sources: Vec<Box<[u8]>> = Vec::new();
         let mut resolve = |name: &[u8]| {
             let field = definition.field(name).map(|number| &definition.fields[number]);
+            if field.is_none() && !takes_all && name != TERMS {
+                let text = format!("Property `{}` not loaded nor in pipeline", show(name));
+                return Err(SearchError::new(text));
+            }
             let source = field.map_or(name, |field| &field.source);
             let known = sources.iter().position(|known| **known == *source);
             Ok(known.unwrap_or_else(|| {
@@ -39,12 +56,23 @@ impl Filter {
 
     /// Whether the document belongs into the index. One that lacks a value does not.
     pub(super) fn accepts(&self, document: &impl Document) -> bool {
+        self.holds(document).unwrap_or(false)
+    }
+
+    /// Whether it is true of the document. It is not if that lacks a value.
+    ///
+    /// # Errors
+    /// When a value does not fit the expression.
+    pub(crate) fn holds(&self, document: &impl Document) -> Result<bool, SearchError> {
         let value = |source: &[u8]| match source {
             KEY => Value::text(document.key()),
             _ => value_of(&document.read(source)),
         };
         let row: Vec<Value> = self.sources.iter().map(|source| value(source)).collect();
-        self.expression.accepts(&row).unwrap_or(false)
+        let lacks_one = row.iter().any(Value::is_null);
+        self.expression
+            .accepts(&row)
+            .or_else(|error| if lacks_one { Ok(false) } else { Err(error) })
     }
 }
 
@@ -53,7 +81,7 @@ fn value_of(content: &Content<'_>) -> Value {
         Item::Text(text) => Value::text(text),
         Item::Number(number) => (*number).into(),
         Item::Bool(is_true) => (*is_true).into(),
-        Item::Other => Value::Null,
+        Item::Numbers(_) | Item::Other => Value::Null,
     };
     match content {
         Content::Missing => Value::Null,

@@ -10,7 +10,7 @@ use foldhash::quality::FixedState;
 use roaring::RoaringBitmap;
 
 use crate::definition::{Definition, Field, FieldKind, KeyType, Language, TextOptions};
-use crate::document::{DocNumber, Document, Locator};
+use crate::document::{Content as Raw, DocNumber, Document, Locator};
 use crate::documents::{Documents, Weights};
 use crate::error::SearchError;
 use crate::fields::{GeoField, NumericField, StringColumn, TagField};
@@ -34,7 +34,7 @@ pub struct Index {
     pub(crate) text: TextIndex,
     /// In the order of the definition.
     pub(crate) fields: Vec<FieldIndex>,
-    /// Of documents, if the definition names the field.
+    /// Of documents, since one has had some.
     pub(crate) payloads: Option<StringColumn>,
     /// What documents fulfil to be here.
     filter: Option<Filter>,
@@ -49,6 +49,8 @@ pub(crate) struct FieldIndex {
     pub(crate) columns: Columns,
     /// The documents without it, if they can be asked for.
     pub(crate) missing: Option<RoaringBitmap>,
+    /// Whether a JSON document has had an array there, or several values.
+    pub(crate) has_lists: bool,
     failures: Failures,
 }
 
@@ -99,7 +101,6 @@ impl Index {
             sweep: None,
         };
         index.add_columns();
-        index.payloads = index.definition.payload_field.is_some().then(|| StringColumn::new(seed));
         index
     }
 
@@ -150,7 +151,12 @@ impl Index {
                 FieldKind::Vector(options) => Columns::Vector(VectorField::new(self.seed, options)),
             };
             let missing = field.index_missing.then(RoaringBitmap::new);
-            self.fields.push(FieldIndex { columns, missing, failures: Failures::default() });
+            self.fields.push(FieldIndex {
+                columns,
+                missing,
+                has_lists: false,
+                failures: Failures::default(),
+            });
         }
     }
 
@@ -215,12 +221,9 @@ impl Index {
                 doc
             }
         };
-        if let (Some(payloads), Some(field)) = (&mut self.payloads, &self.definition.payload_field)
-        {
-            let content = document.read(field);
-            payloads.set(doc, content.items().first().and_then(content::text));
-        }
-        for (kept, content) in self.fields.iter_mut().zip(&contents) {
+        self.set_payload(doc, document);
+        for ((kept, content), raw) in self.fields.iter_mut().zip(&contents).zip(&raw) {
+            kept.has_lists |= matches!(raw, Raw::List(_));
             if let Some(missing) = &mut kept.missing {
                 if content.is_missing() {
                     missing.insert(doc)
@@ -231,6 +234,14 @@ impl Index {
             kept.columns.set(doc, content);
         }
         Ok(DocNumber(doc))
+    }
+
+    fn set_payload(&mut self, doc: u32, document: &impl Document) {
+        let content = self.definition.payload_source().map(|source| document.read(source));
+        let payload = content.as_ref().and_then(|content| content::text(content.items().first()?));
+        if payload.is_some() || self.payloads.is_some() {
+            self.payloads.get_or_insert_with(|| StringColumn::new(self.seed)).set(doc, payload);
+        }
     }
 
     /// Takes up the words of a document.
@@ -346,7 +357,7 @@ impl Index {
     }
 
     fn score(&self, document: &impl Document) -> f32 {
-        let own = self.definition.score_field.as_ref().and_then(|field| {
+        let own = self.definition.score_source().and_then(|field| {
             let content = document.read(field);
             content::number(content.items().first()?).map(|score| score.max(0.0))
         });
@@ -354,7 +365,7 @@ impl Index {
     }
 
     fn language(&self, document: &impl Document) -> Language {
-        let own = self.definition.language_field.as_ref().and_then(|field| {
+        let own = self.definition.language_source().and_then(|field| {
             let content = document.read(field);
             Language::named(content::text(content.items().first()?)?)
         });

@@ -28,7 +28,7 @@ impl<'i> Builder<'i> {
     }
 
     /// A cursor for a part of the query.
-    pub(crate) fn cursor(&mut self, node: &Node) -> Cursor<'i> {
+    pub(crate) fn cursor(&mut self, node: &'i Node) -> Cursor<'i> {
         let weight = node.attributes.weight.unwrap_or(1.0);
         let fields = node.fields.unwrap_or(u128::MAX);
         let cursor = match &node.kind {
@@ -81,7 +81,7 @@ impl<'i> Builder<'i> {
     }
 
     /// A word, or one that stands for it.
-    fn expanded(&self, expansion: &Expansion, fields: u128, weight: f64) -> Cursor<'i> {
+    fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
         let Expansion { word, stem, groups, sound } = expansion;
         let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).weigh(weight)];
         cursors.extend(groups.iter().map(|group| self.group(group, fields)));
@@ -106,9 +106,10 @@ impl<'i> Builder<'i> {
         Cursor::any(found.into_iter().map(cursor).collect(), 1.0)
     }
 
-    fn term(&self, kind: TermKind, term: &[u8], fields: u128) -> Cursor<'i> {
+    fn term(&self, kind: TermKind, term: &'i [u8], fields: u128) -> Cursor<'i> {
         let Some(postings) = self.index.text.postings(kind, term) else { return Cursor::nothing() };
         term_cursor(postings, fields, Rarity::new(self.index.len(), postings.len().into()))
+            .named(kind, term)
     }
 
     /// A cursor for values within a range.

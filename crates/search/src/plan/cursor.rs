@@ -6,7 +6,8 @@ use roaring::bitmap::Iter;
 use super::positions::are_near;
 use super::score::Rarity;
 use crate::fields::{Area, GeoField, NumericField, Range};
-use crate::text::Reader;
+use crate::text::{Reader, TermKind};
+use crate::value::Value;
 
 /// Where a cursor is after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub(crate) struct Cursor<'i> {
     pub(super) weight: f64,
     /// About how many documents fit.
     pub(super) estimate: u64,
+    /// The term that it looks for, if it is one of the query.
+    term: Option<(TermKind, &'i [u8])>,
     /// Where it stands.
     at: Step,
 }
@@ -79,7 +82,7 @@ impl Source<'_> {
 
 impl<'i> Cursor<'i> {
     pub(super) fn new(kind: Kind<'i>, estimate: u64) -> Cursor<'i> {
-        Cursor { kind, weight: 1.0, estimate, at: Step::Rest(0) }
+        Cursor { kind, weight: 1.0, estimate, term: None, at: Step::Rest(0) }
     }
 
     pub(super) fn nothing() -> Cursor<'i> {
@@ -88,6 +91,10 @@ impl<'i> Cursor<'i> {
 
     pub(super) fn weigh(self, weight: f64) -> Cursor<'i> {
         Cursor { weight, ..self }
+    }
+
+    pub(super) fn named(self, kind: TermKind, term: &'i [u8]) -> Cursor<'i> {
+        Cursor { term: Some((kind, term)), ..self }
     }
 
     /// Documents that fit one of these. What is said of their weight counts for all together.
@@ -211,6 +218,34 @@ impl<'i> Cursor<'i> {
             }
             Kind::Optional(cursor) => cursor.positions(doc, out),
             _ => false,
+        }
+    }
+
+    /// Adds the terms that it has found in the document at which it is.
+    pub(crate) fn terms(&self, doc: u32, out: &mut Vec<Value>) {
+        if !self.is_at(doc) {
+            return;
+        }
+        match (&self.kind, self.term) {
+            (_, Some((kind, term))) => out.push(Value::text(match kind {
+                TermKind::Word => term.to_vec(),
+                TermKind::Stem => [b"+", term].concat(),
+                TermKind::Sound => [b"<", term].concat(),
+            })),
+            (Kind::And(cursors, _) | Kind::Or(cursors, _), _) => {
+                // A stem adds nothing to the word that has it.
+                let is_stem = |one: &&Cursor<'_>| matches!(one.term, Some((TermKind::Stem, _)));
+                let found = cursors.iter().filter(|cursor| cursor.is_at(doc));
+                let has_word = found.clone().any(|cursor| !is_stem(&cursor));
+                let skips_stems = has_word && matches!(self.kind, Kind::Or(..));
+                let shown = found.filter(|cursor| !(skips_stems && is_stem(cursor)));
+                shown.for_each(|cursor| cursor.terms(doc, out));
+            }
+            (Kind::First(cursors, places), _) => {
+                first_at(cursors, places, doc).iter().for_each(|cursor| cursor.terms(doc, out));
+            }
+            (Kind::Optional(cursor), _) => cursor.terms(doc, out),
+            _ => {}
         }
     }
 

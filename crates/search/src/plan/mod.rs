@@ -15,4 +15,4 @@ pub(crate) use cursor::{Cursor, Step};
 pub(crate) use prepare::{Preparation, Prepared, by_number};
 pub use score::Scorer;
 pub(crate) use score::{Scoring, rarity};
-pub(crate) use window::{WINDOW, Window, marked};
+pub(crate) use window::{Marks, WINDOW, Window, marked};

@@ -88,6 +88,21 @@ impl<'w> Window<'w> {
         }
     }
 
+    /// Those of the marked documents whose score is higher than this.
+    pub(crate) fn above(&self, marks: Marks, score: f64) -> Marks {
+        let mut above = [0; WORDS];
+        for (first, (mut word, out)) in
+            (self.base()..).step_by(64).zip(marks.into_iter().zip(&mut above))
+        {
+            while word != 0 {
+                let bit = word.trailing_zeros();
+                word &= word - 1;
+                *out |= u64::from(self.score(first + bit) > score) << bit;
+            }
+        }
+        above
+    }
+
     /// Marks the documents that fit a cursor which [suits](Cursor::suits_windows), and adds to their scores. Later
     /// windows are read later.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
@@ -154,7 +169,11 @@ impl<'w> Window<'w> {
         let inner = std::mem::replace(&mut self.sums, outer);
         if !inner.is_empty() {
             self.sums.resize(WINDOW as usize, 0.0);
-            marked(marks, 0).for_each(|doc| self.sums[place(doc)] += weight * inner[place(doc)]);
+            for ((sums, inner), word) in self.sums.chunks_mut(64).zip(inner.chunks(64)).zip(marks) {
+                for (bit, (sum, inner)) in sums.iter_mut().zip(inner).enumerate() {
+                    *sum += if word >> bit & 1 != 0 { weight * inner } else { 0.0 };
+                }
+            }
         }
         marks
     }

@@ -7,6 +7,9 @@ use crate::definition::{Definition, FieldKind};
 use crate::error::text;
 use crate::expand::Pattern;
 
+/// How the empty text is shown.
+const EMPTY: &str = "\"\"";
+
 /// Writes parts below each other.
 struct Writer<'q> {
     definition: &'q Definition,
@@ -110,6 +113,7 @@ impl Writer<'_> {
     fn word(&mut self, node: &Node, fields: &str, word: &str) {
         let weight = node.attributes.weight;
         let weight = weight.map_or(String::new(), |weight| format!(" => {{$weight: {weight};}}"));
+        let word = if word.is_empty() { EMPTY } else { word };
         self.line(&format!("{fields}{word}{weight}"));
     }
 
@@ -126,6 +130,7 @@ impl Writer<'_> {
                     self.depth -= 1;
                     self.line("}");
                 }
+                TagValue::Tag(tag) if tag.is_empty() => self.line(EMPTY),
                 TagValue::Tag(tag) => self.line(&text(tag)),
             }
         }

@@ -321,6 +321,7 @@ impl<'q> Parser<'q> {
             _ => {
                 let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
                 let fields = text_fields(self.definition, &names);
+                let is_param = matches!(self.peek(), Token::Word(Text::Param(_)));
                 self.depth += 1;
                 if self.depth > super::DEPTH_MAX {
                     return Err(SearchError::new("Query is nested too deeply"));
@@ -332,7 +333,7 @@ impl<'q> Parser<'q> {
                     self.unit_with_patterns()?
                 };
                 (self.depth, self.is_in_field) = (self.depth - 1, false);
-                if node.as_ref().is_some_and(Node::is_empty_text) {
+                if fields != 0 && !is_param && node.as_ref().is_some_and(Node::is_empty_text) {
                     self.check_empty(&names)?;
                 }
                 node.iter_mut().for_each(|node| node.limit(fields));

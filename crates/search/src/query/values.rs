@@ -1,11 +1,11 @@
 //! What stands between brackets and braces behind a field's name.
 
 use super::lexer::Token;
-use super::parser::{Parser, unescape};
+use super::parser::Parser;
 use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, Within};
 use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
-use crate::error::SearchError;
+use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::fields::{Circle, GeoUnit, Range, is_place};
 use crate::shape::{Relation, Shape, Surface};
@@ -132,10 +132,16 @@ impl<'q> Parser<'q> {
         for item in query[start..start + len].split(is_gap) {
             if !item.is_empty() {
                 // Nothing between brackets has more parts than this.
-                if items.len() == 16 {
+                if items.len() >= 16 {
                     return Err(self.error_with((item, at)));
                 }
-                items.push((item, at));
+                // `0..9` is a range, too.
+                match item.windows(2).position(|pair| pair == b"..") {
+                    Some(dots) => {
+                        items.extend([(&item[..dots], at), (&item[dots + 2..], at + dots + 2)])
+                    }
+                    None => items.push((item, at)),
+                }
             }
             at += item.len() + 1;
         }
@@ -161,8 +167,16 @@ impl<'q> Parser<'q> {
             [b'+', b'$', ..] => (1.0, &item.0[1..]),
             written => (1.0, written),
         };
-        let value = parse::<f64>(self.item_value(written)?).filter(|value| !value.is_nan());
-        value.map(|value| sign * value).ok_or_else(|| self.error_with(item))
+        let value = self.item_value(written)?;
+        match (parse::<f64>(value).filter(|value| !value.is_nan()), written) {
+            (Some(value), _) => Ok(sign * value),
+            (None, [b'$', name @ ..]) if self.options.dialect != super::Dialect::One => {
+                let (value, name) = (text(value), text(name));
+                let text = format!("Invalid numeric value ({value}) for parameter `{name}`");
+                Err(SearchError::new(text))
+            }
+            (None, _) => Err(self.error_with(item)),
+        }
     }
 
     /// An end of a range, and whether it belongs to it.
@@ -213,10 +227,13 @@ impl<'q> Parser<'q> {
             if self.tags > TAGS_MAX {
                 return Err(SearchError::new(format!("Query has more than {TAGS_MAX} tags")));
             }
+            self.skip_spaces();
+            let is_param = self.lexer.peek_byte(0) == Some(b'$');
             let tag = self.tag()?;
             match &tag {
                 TagValue::Pattern(_) => self.count()?,
-                TagValue::Tag(tag) if tag.is_empty() => self.check_empty(&[name])?,
+                // A parameter may be what somebody has typed: it finds nothing then.
+                TagValue::Tag(tag) if tag.is_empty() && !is_param => self.check_empty(&[name])?,
                 TagValue::Tag(_) => {}
             }
             values.push(tag);
@@ -231,7 +248,6 @@ impl<'q> Parser<'q> {
     }
 
     fn tag(&mut self) -> Result<TagValue, SearchError> {
-        self.skip_spaces();
         let start = self.lexer.at;
         let has_params = self.options.dialect != super::Dialect::One;
         if has_params && self.lexer.query[start..].starts_with(b"w'") {
@@ -249,7 +265,7 @@ impl<'q> Parser<'q> {
             let star_behind = self.lexer.peek_byte(0) == Some(b'*');
             self.lexer.at += usize::from(star_behind);
             self.skip_spaces();
-            return Ok(starred(unescape(quoted), star_before, star_behind));
+            return Ok(starred(unescape_tag(quoted), star_before, star_behind));
         }
         let (tag, star_behind) = if has_params && self.lexer.peek_byte(0) == Some(b'$') {
             self.lexer.at += 1;
@@ -282,7 +298,7 @@ impl<'q> Parser<'q> {
                     self.lexer.at += 1;
                     return Ok((tag, true));
                 }
-                b'\\' if self.lexer.peek_byte(1).is_some() => {
+                b'\\' if self.lexer.peek_byte(1).is_some_and(can_be_escaped) => {
                     tag.extend(self.lexer.peek_byte(1));
                     self.lexer.at += 2;
                 }
@@ -307,6 +323,19 @@ impl<'q> Parser<'q> {
             self.lexer.at += 1;
         }
     }
+}
+
+/// Before other bytes a backslash stands for itself in a tag, as in `C:\temp`.
+fn can_be_escaped(byte: u8) -> bool {
+    byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
+}
+
+fn unescape_tag(tag: &[u8]) -> Vec<u8> {
+    let (mut out, mut bytes) = (Vec::with_capacity(tag.len()), tag.iter().copied().peekable());
+    while let Some(byte) = bytes.next() {
+        out.push(bytes.next_if(|next| byte == b'\\' && can_be_escaped(*next)).unwrap_or(byte));
+    }
+    out
 }
 
 /// A tag, or the pattern that stars make of it.

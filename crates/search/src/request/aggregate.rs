@@ -72,7 +72,8 @@ impl AggregateRequest {
         }
         let (query, options) = reader.finish(written)?;
         let names: &[&[u8]] = if adds_scores { &[b"__score"] } else { &[] };
-        let aggregation = Aggregation::with_values(names, &steps, definition, &query, seed)?;
+        let mut aggregation = Aggregation::with_values(names, &steps, definition, &query, seed)?;
+        aggregation.limit_rows(settings.aggregate_rows_max)?;
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }
 
@@ -83,8 +84,13 @@ impl AggregateRequest {
         let needs_scores = self.options.with_scores || names.contains(&&b"__score"[..]);
         let scorer = needs_scores.then_some(self.options.scorer);
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
-        for column in (0..sources.len()).filter(|column| sources[*column].is_loaded) {
-            run.as_written(index, column, self.options.dialect >= Dialect::Three);
+        for (column, source) in sources.iter().enumerate() {
+            if source.is_loaded {
+                run.as_written(index, column);
+            }
+            if self.options.dialect >= Dialect::Three && self.aggregation.shows(source) {
+                run.with_matches(index, column);
+            }
         }
         run
     }

@@ -27,6 +27,7 @@
 //! [`Aggregation::sources`]: crate::Aggregation::sources
 //! [`Aggregation::finish`]: crate::Aggregation::finish
 
+mod add;
 mod aggregate;
 mod hybrid;
 mod options;
@@ -34,6 +35,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
+pub use add::AddRequest;
 pub use aggregate::{AggregateRequest, CursorOptions};
 pub use hybrid::{Candidate, HybridRequest};
 pub use options::{RequestOptions, Settings};

@@ -20,8 +20,12 @@ pub struct Settings {
     pub scorer: Scorer,
     /// `MAXSEARCHRESULTS`: the most rows of an `FT.SEARCH`, and the highest offset.
     pub search_rows_max: usize,
+    /// `MAXAGGREGATERESULTS`: the most rows of an `FT.AGGREGATE`, if there is a limit.
+    pub aggregate_rows_max: Option<usize>,
     /// How far patterns go.
     pub patterns: PatternLimits,
+    /// Whether the client can take values of any type, as `FORMAT EXPAND` gives them.
+    pub can_expand: bool,
 }
 
 impl Default for Settings {
@@ -31,7 +35,9 @@ impl Default for Settings {
             dialect: Dialect::One,
             scorer: Scorer::Tfidf,
             search_rows_max: 1_000_000,
+            aggregate_rows_max: None,
             patterns: PatternLimits::default(),
+            can_expand: true,
         }
     }
 }
@@ -39,7 +45,7 @@ impl Default for Settings {
 /// Options that both commands have.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RequestOptions {
-    /// `DIALECT`
+    /// `DIALECT`. With `FORMAT EXPAND` it is at least 3, where paths show all their values.
     pub dialect: Dialect,
     /// `SCORER`
     pub scorer: Scorer,
@@ -75,6 +81,8 @@ pub(super) struct Reader<'a> {
     slop: Option<u32>,
     in_order: bool,
     patterns: PatternLimits,
+    can_expand: bool,
+    names_dialect: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -102,6 +110,8 @@ impl<'a> Reader<'a> {
             slop: None,
             in_order: false,
             patterns: settings.patterns,
+            can_expand: settings.can_expand,
+            names_dialect: false,
         }
     }
 
@@ -117,6 +127,7 @@ impl<'a> Reader<'a> {
             let dialect = parse(arguments.next().ok_or(missing)?).and_then(Dialect::new);
             let unfit = "DIALECT requires a non negative integer >=1 and <= 4";
             self.options.dialect = dialect.ok_or(SearchError::new(unfit))?;
+            self.names_dialect = true;
         } else if arguments.has("TIMEOUT") {
             let missing = SearchError::new("Need argument for TIMEOUT");
             let timeout = parse(arguments.next().ok_or(missing)?);
@@ -127,6 +138,9 @@ impl<'a> Reader<'a> {
             let name = arguments.next().ok_or(missing)?;
             self.options.is_expanded = match name.to_ascii_uppercase().as_slice() {
                 b"STRING" => false,
+                b"EXPAND" if !self.can_expand => {
+                    return Err(SearchError::new("EXPAND format is only supported with RESP3"));
+                }
                 b"EXPAND" if self.definition.key_type == KeyType::Json => true,
                 b"EXPAND" => {
                     return Err(SearchError::new("EXPAND format is only supported with JSON"));
@@ -239,7 +253,14 @@ impl<'a> Reader<'a> {
             in_order: self.in_order,
             patterns: self.patterns,
         };
-        Ok((Query::parse(query, self.definition, &options)?, self.options.clone()))
+        let mut kept = self.options.clone();
+        if kept.is_expanded && kept.dialect < Dialect::Three {
+            if self.names_dialect {
+                return Err(SearchError::new("EXPAND format requires dialect 3 or greater"));
+            }
+            kept.dialect = Dialect::Three;
+        }
+        Ok((Query::parse(query, self.definition, &options)?, kept))
     }
 }
 

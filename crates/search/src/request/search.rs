@@ -88,6 +88,7 @@ impl SearchRequest {
             words.excerpts.show(&returned.name);
         }
         let (offset, count) = words.limit.unwrap_or((0, 10));
+        let count = count.min(settings.search_rows_max - offset);
         Ok(SearchRequest {
             query: query.into(),
             options,
@@ -168,7 +169,12 @@ impl Words {
             let missing = SearchError::new("Bad SORTBY arguments");
             let name = arguments.next().ok_or(missing)?.into();
             let highest_first = !arguments.has("ASC") && arguments.has("DESC");
+            if arguments.has("MAX") {
+                return Err(SearchError::new("SORTBY MAX is not supported by FT.SEARCH"));
+            }
             self.sort_by = Some(SortBy { name, highest_first });
+        } else if arguments.has("ADDSCORES") {
+            return Err(SearchError::new("ADDSCORES is not supported on FT.SEARCH"));
         } else if arguments.has("LIMIT") {
             let (offset, count) = crate::aggregate::limit(arguments)?;
             let max = settings.search_rows_max;
@@ -239,6 +245,9 @@ fn returned(
         } else {
             field
         };
+        if name.eq_ignore_ascii_case(b"AS") && name != field {
+            return Err(SearchError::new("Alias for RETURN cannot be `AS`"));
+        }
         // Clients name a field twice, and expect it once.
         if !names.insert(name) {
             continue;

@@ -15,8 +15,8 @@ const STEMMED_BYTES_MIN: usize = 4;
 /// How much less a stem counts than the word.
 const STEM_WEIGHT: f64 = 0.2;
 
-/// Positions between two texts of a list, so that no phrase is found in both.
-const LIST_GAP: u32 = 100;
+/// Positions between two texts of a list, so that no phrase is found in both. `SLOP 99` reaches across.
+const LIST_GAP: u32 = 99;
 
 /// What a term stands for. Each kind has a dictionary, so they cannot be confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

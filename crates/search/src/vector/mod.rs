@@ -2,6 +2,8 @@
 //!
 //! A new vector is only noted. Whoever has time links it into the graph with [`VectorField::link`]; until
 //! then a search looks at it one by one. So writers do not wait, and nothing is missing.
+//!
+//! A JSON document can have several vectors. It is as far away as the nearest of them.
 
 mod graph;
 mod number;
@@ -9,7 +11,7 @@ mod rows;
 mod search;
 mod space;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use search::{Accepted, VectorSearch, Wanted};
 
@@ -51,8 +53,10 @@ pub(crate) struct VectorField {
     vectors: Box<dyn Vectors>,
     /// By row.
     docs: Vec<u32>,
-    /// By document: one more than its row, 0 for none.
+    /// By document: one more than its first row, 0 for none.
     rows: Vec<u32>,
+    /// The other rows of documents that have several.
+    more: BTreeMap<u32, Box<[u32]>>,
     free: Vec<u32>,
     graph: Option<Graph>,
     /// Rows that are not in the graph yet.
@@ -70,6 +74,7 @@ impl VectorField {
             options: options.clone(),
             docs: Vec::new(),
             rows: Vec::new(),
+            more: BTreeMap::new(),
             free: Vec::new(),
             graph,
             unlinked: BTreeSet::new(),
@@ -90,39 +95,63 @@ impl VectorField {
         self.rows.get(doc as usize)?.checked_sub(1)
     }
 
-    /// Gives a document this vector, which has the right length, instead of what it had.
-    pub(crate) fn set(&mut self, doc: u32, vector: Option<&[u8]>) {
-        if let Some(row) = self.row(doc) {
-            if vector.is_some_and(|vector| self.vectors.is_at(row, vector)) {
-                return;
-            }
-            self.remove(doc, row);
+    /// All rows of a document.
+    fn rows_of(&self, doc: u32) -> impl Iterator<Item = u32> {
+        self.row(doc).into_iter().chain(self.more.get(&doc).into_iter().flatten().copied())
+    }
+
+    /// Gives a document these vectors, one after the other, instead of what it had.
+    pub(crate) fn set(&mut self, doc: u32, vectors: Option<&[u8]>) {
+        let vectors = vectors.unwrap_or_default().chunks(self.options.bytes());
+        let is_kept = |(row, vector)| self.vectors.is_at(row, vector);
+        if self.rows_of(doc).count() == vectors.len()
+            && self.rows_of(doc).zip(vectors.clone()).all(is_kept)
+        {
+            return;
         }
-        let Some(vector) = vector else { return };
+        self.take_rows(doc).into_iter().for_each(|row| self.remove(row));
+        let rows: Vec<u32> = vectors.map(|vector| self.add(vector)).collect();
+        self.give_rows(doc, &rows);
+    }
+
+    /// A document has another number now. Its vectors stay where they are in the graph.
+    pub(crate) fn renumber(&mut self, was: u32, is: u32) {
+        let rows = self.take_rows(was);
+        self.give_rows(is, &rows);
+    }
+
+    fn take_rows(&mut self, doc: u32) -> Vec<u32> {
+        let rows: Vec<u32> = self.rows_of(doc).collect();
+        if !rows.is_empty() {
+            self.rows[doc as usize] = 0;
+            self.more.remove(&doc);
+        }
+        rows
+    }
+
+    fn give_rows(&mut self, doc: u32, rows: &[u32]) {
+        let Some((first, others)) = rows.split_first() else { return };
+        self.rows.resize(self.rows.len().max(doc as usize + 1), 0);
+        self.rows[doc as usize] = first + 1;
+        if !others.is_empty() {
+            self.more.insert(doc, others.into());
+        }
+        rows.iter().for_each(|row| self.docs[*row as usize] = doc);
+    }
+
+    fn add(&mut self, vector: &[u8]) -> u32 {
         let row = self.free.pop().unwrap_or_else(|| {
             self.docs.push(NONE);
             self.docs.len() as u32 - 1
         });
         self.vectors.set(row, vector);
-        self.docs[row as usize] = doc;
-        self.rows.resize(self.rows.len().max(doc as usize + 1), 0);
-        self.rows[doc as usize] = row + 1;
         if self.graph.is_some() {
             self.unlinked.insert(row);
         }
+        row
     }
 
-    /// A document has another number now. Its vector stays where it is in the graph.
-    pub(crate) fn renumber(&mut self, was: u32, is: u32) {
-        let Some(row) = self.row(was) else { return };
-        self.rows[was as usize] = 0;
-        self.rows.resize(self.rows.len().max(is as usize + 1), 0);
-        self.rows[is as usize] = row + 1;
-        self.docs[row as usize] = is;
-    }
-
-    fn remove(&mut self, doc: u32, row: u32) {
-        self.rows[doc as usize] = 0;
+    fn remove(&mut self, row: u32) {
         self.docs[row as usize] = NONE;
         self.free.push(row);
         let Some(graph) = &mut self.graph else { return };
@@ -161,8 +190,8 @@ impl VectorField {
     pub(crate) fn heap_bytes(&self) -> usize {
         let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
         let numbers = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
-        // Elements of the set take eight bytes, with the share of their node.
-        self.vectors.heap_bytes() + numbers + graph + self.unlinked.len() * 8
+        // Elements of the set take eight bytes, with the share of their node. Those of the map take about 48.
+        self.vectors.heap_bytes() + numbers + graph + self.unlinked.len() * 8 + self.more.len() * 48
     }
 }
 

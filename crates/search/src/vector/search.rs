@@ -47,6 +47,8 @@ pub(crate) struct VectorSearch {
     wanted: Wanted,
     accepted: Accepted,
     found: BinaryHeap<Kept>,
+    /// Documents with several vectors that were looked at: each counts once.
+    seen: RoaringBitmap,
     next: Next,
 }
 
@@ -81,7 +83,8 @@ impl VectorSearch {
     /// The vector has the length of those of the field.
     pub(crate) fn new(vector: &[u8], wanted: Wanted, accepted: Accepted) -> VectorSearch {
         let vector = vector.into();
-        VectorSearch { vector, wanted, accepted, found: BinaryHeap::new(), next: Next::Begin }
+        let (found, seen) = (BinaryHeap::new(), RoaringBitmap::new());
+        VectorSearch { vector, wanted, accepted, found, seen, next: Next::Begin }
     }
 
     /// Looks at about so many vectors. Says whether it is done.
@@ -102,10 +105,11 @@ impl VectorSearch {
                 let mut known: Vec<u32> = self.found.iter().map(|Kept(near)| near.row).collect();
                 known.sort_unstable();
                 let new = found.into_iter().filter(|near| known.binary_search(&near.row).is_err());
-                new.for_each(|near| self.keep(near));
+                new.for_each(|near| self.take(field, target, near));
                 return true;
             }
             self.found.clear();
+            self.seen.clear();
             self.next = Next::Row(0);
         }
         let rest = match (self.next, &self.accepted) {
@@ -176,10 +180,20 @@ impl VectorSearch {
         let accept = |row: u32| self.accepted.has(field.docs[row as usize]);
         match self.wanted {
             Wanted::Nearest { count, candidates } => {
-                let keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
-                let mut found = graph.search(target, keep, &mut looks, accept);
-                found.truncate(count);
-                (looks > 0).then_some(found)
+                let mut keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
+                loop {
+                    let mut found = graph.search(target, keep, &mut looks, accept);
+                    let is_all = found.len() < keep;
+                    if !field.more.is_empty() {
+                        let mut docs = RoaringBitmap::new();
+                        found.retain(|near| docs.insert(field.docs[near.row as usize]));
+                    }
+                    if looks == 0 || is_all || found.len() >= count {
+                        found.truncate(count);
+                        return (looks > 0).then_some(found);
+                    }
+                    keep *= 4;
+                }
             }
             Wanted::Within { radius, epsilon } => {
                 let edge = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
@@ -201,7 +215,19 @@ impl VectorSearch {
 
     fn look(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
         if self.accepted.has(field.docs[row as usize]) {
-            self.keep(Near { distance: target.distance(row), row });
+            self.take(field, target, Near { distance: target.distance(row), row });
+        }
+    }
+
+    /// Keeps a row, or the nearest of all that its document has.
+    #[inline]
+    fn take(&mut self, field: &VectorField, target: &dyn Target, near: Near) {
+        let doc = field.docs[near.row as usize];
+        if !field.more.contains_key(&doc) {
+            self.keep(near);
+        } else if self.seen.insert(doc) {
+            let all = field.rows_of(doc).map(|row| Near { distance: target.distance(row), row });
+            self.keep(all.fold(near, Near::min));
         }
     }
 

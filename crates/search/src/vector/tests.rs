@@ -76,6 +76,28 @@ fn the_graph_finds_nearly_what_is_there() {
 }
 
 #[test]
+fn a_document_with_several_vectors_counts_once() {
+    let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
+    for doc in 0..100 {
+        // They lie close together, so the nearest rows belong to few documents.
+        let mut vectors = vector(doc).repeat(20);
+        vectors.chunks_mut(DIMENSIONS * 4).zip(0..).for_each(|(one, number)| one[0] = number);
+        flat.set(doc, Some(&vectors));
+        graph.set(doc, Some(&vectors));
+    }
+    while graph.link() {}
+    let wanted = Wanted::Nearest { count: 10, candidates: None };
+    let (want, found) =
+        (search(&flat, wanted, Accepted::All, 7), search(&graph, wanted, Accepted::All, 7));
+    for nearest in [&want, &found] {
+        assert_eq!(nearest.iter().map(|near| near.0).collect::<RoaringBitmap>().len(), 10);
+    }
+    assert!(found.iter().filter(|near| want.contains(near)).count() >= 8);
+    (0..100).for_each(|doc| graph.set(doc, None));
+    assert_eq!(graph.len(), 0);
+}
+
+#[test]
 fn vectors_that_are_linked_during_a_search_are_found_once() {
     let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
     for doc in 0..300 {

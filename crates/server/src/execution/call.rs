@@ -145,14 +145,7 @@ impl NodeCall<'_> {
         if let Some(locked) = self.held.take() {
             let mut view = Db::new(node.keyspace, locked, db, now, policy, limits);
             let result = work(&mut view, self);
-            match &mut self.conn.propagated {
-                // Where they belong among the transaction's effects: it may have exchanged databases.
-                Some(kept) => {
-                    let removed = node.take_expired(&mut view).into_iter();
-                    kept.extend(removed.map(|removal| (removal.db, removal.command)));
-                }
-                None => _ = node.propagate_expired(&mut view),
-            }
+            self.propagate_expired(&mut view);
             drop(view);
             self.held = Some(locked);
             return result;
@@ -164,6 +157,18 @@ impl NodeCall<'_> {
         let result = work(&mut view, self);
         node.propagate_expired(&mut view);
         result
+    }
+
+    /// Tells replicas and files of the keys that this view has found ended so far.
+    pub(crate) fn propagate_expired(&mut self, view: &mut Db<'_>) {
+        match &mut self.conn.propagated {
+            // Where they belong among the transaction's effects: it may have exchanged databases.
+            Some(kept) => {
+                let removed = self.node.take_expired(view).into_iter();
+                kept.extend(removed.map(|removal| (removal.db, removal.command)));
+            }
+            None => _ = self.node.propagate_expired(view),
+        }
     }
 }
 

@@ -18,9 +18,8 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn of(definition: &Definition) -> Sources {
-        let more = [&definition.language_field, &definition.score_field, &definition.payload_field];
         let fields = definition.fields.iter().map(|field| field.source.clone());
-        let mut names: Vec<_> = fields.chain(more.into_iter().flatten().cloned()).collect();
+        let mut names: Vec<_> = fields.chain(definition.own_sources().map(Box::from)).collect();
         names.sort_unstable();
         names.dedup();
         let all = definition.filter.is_some() && definition.key_type == KeyType::Hash;
@@ -82,6 +81,7 @@ fn lend<'a>(item: &'a Item<'static>) -> Item<'a> {
         Item::Text(text) => Item::Text(Cow::Borrowed(text)),
         Item::Number(number) => Item::Number(*number),
         Item::Bool(is_true) => Item::Bool(*is_true),
+        Item::Numbers(numbers) => Item::Numbers(Cow::Borrowed(numbers)),
         Item::Other => Item::Other,
     }
 }
@@ -115,7 +115,14 @@ fn item(value: Value<'_>) -> Option<Item<'static>> {
         JsonValue::Bool(is_true) => Item::Bool(is_true),
         JsonValue::Number(number) => Item::Number(number.as_f64()),
         JsonValue::String(text) => Item::Text(Cow::Owned(text.to_vec())),
-        JsonValue::Array(_) | JsonValue::Object(_) => Item::Other,
+        JsonValue::Array(members) => {
+            let numbers = members.map(|member| match member.value.get() {
+                JsonValue::Number(number) => Some(number.as_f64()),
+                _ => None,
+            });
+            numbers.collect::<Option<Vec<_>>>().map_or(Item::Other, |all| Item::Numbers(all.into()))
+        }
+        JsonValue::Object(_) => Item::Other,
     })
 }
 

@@ -1,10 +1,10 @@
 //! One index with the documents that it has.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use slotward_search::{Definition, DocNumber, Index, Locator, SearchError};
+use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError};
 use slotward_types::Slot;
 
 use super::copied::{Copied, Sources};
@@ -25,6 +25,8 @@ pub(crate) struct SearchIndex {
     pub(super) complete_at: AtomicU64,
     /// How many commands have used it.
     pub(crate) uses: AtomicU64,
+    /// A bit for each dialect in which it has been asked.
+    dialects: AtomicU8,
     /// When it was last used, on the steady clock.
     pub(crate) used_at: AtomicU64,
     /// Time spent on documents, in microseconds.
@@ -54,6 +56,7 @@ impl SearchIndex {
             }),
             complete_at: AtomicU64::new(0),
             uses: AtomicU64::new(0),
+            dialects: AtomicU8::new(0),
             used_at: AtomicU64::new(clock::boot_now().0),
             indexing_micros: AtomicU64::new(0),
             dropped: AtomicBool::new(false),
@@ -69,6 +72,19 @@ impl SearchIndex {
     /// What it is about.
     pub(crate) fn definition(&self) -> Arc<Definition> {
         self.definition.read().clone()
+    }
+
+    /// Somebody asks it in this dialect.
+    pub(super) fn note_dialect(&self, dialect: Dialect) {
+        // Queries of many workers come by, and nearly all change nothing.
+        if !self.was_asked_in(dialect) {
+            self.dialects.fetch_or(1 << dialect as u8, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether somebody has.
+    pub(super) fn was_asked_in(&self, dialect: Dialect) -> bool {
+        self.dialects.load(Ordering::Relaxed) >> dialect as u8 & 1 != 0
     }
 
     /// Adds fields, as `FT.ALTER` names them.

@@ -2,7 +2,8 @@
 
 use slotward_json::{Document as Json, Format, Value as JsonValue, ValueRef as JsonRef, write};
 use slotward_keyspace::ValueRef;
-use slotward_search::{Dialect, Value};
+use slotward_resp::Reply;
+use slotward_search::{Definition, Dialect, Matches, Value};
 
 use super::copied::places;
 
@@ -21,7 +22,9 @@ pub(super) fn value_at(
             hash.get(source).map_or(Value::Null, |text| text.with_bytes(|text| Value::text(text)))
         }
         ValueRef::Json(json) if dialect >= Dialect::Three => {
-            json_text(json, source, dialect).map_or(Value::Null, Value::text)
+            let Some(all) = json_text(json, source, dialect) else { return Value::Null };
+            let first = places(json, source).first().map_or(Value::Null, |one| first_of(*one));
+            Value::Matches(Matches { first, json: all.into() }.into())
         }
         ValueRef::Json(json) => match places(json, source).first().map(|place| place.get()) {
             Some(JsonRef::Number(number)) => Value::Number(number.as_f64()),
@@ -29,6 +32,34 @@ pub(super) fn value_at(
             None => Value::Null,
         },
         _ => Value::Null,
+    }
+}
+
+/// What steps work with of a value. Of an array that is its first element.
+fn first_of(value: JsonValue<'_>) -> Value {
+    let value = match value.get() {
+        JsonRef::Array(mut members) => members.next().map_or(value, |member| member.value),
+        _ => value,
+    };
+    match value.get() {
+        JsonRef::Null => Value::Null,
+        JsonRef::Number(number) => Value::Number(number.as_f64()),
+        JsonRef::Bool(is_true) => is_true.into(),
+        JsonRef::String(text) => Value::text(text),
+        JsonRef::Array(_) | JsonRef::Object(_) => {
+            let mut text = Vec::new();
+            write_value(value, &mut text);
+            Value::text(text)
+        }
+    }
+}
+
+/// `FORMAT EXPAND`: writes a JSON array of matches in the types of RESP3.
+pub(super) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
+    // It stays a text if `HIGHLIGHT` has made it something else, or if it is nested too deeply.
+    match std::str::from_utf8(matches).ok().and_then(|text| Json::parse(text).ok()) {
+        Some(json) => slotward_commands::reply_json(reply, json.root()),
+        None => reply.bulk(matches),
     }
 }
 
@@ -51,7 +82,7 @@ pub(super) fn field_at(
 }
 
 /// All fields of the document.
-pub(super) fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<Shown> {
+fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<Shown> {
     match document {
         ValueRef::Hash(hash) => {
             hash.iter().map(|(name, text)| (name.to_vec().into(), text.to_vec())).collect()
@@ -62,6 +93,17 @@ pub(super) fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<Shown
         }
         _ => Vec::new(),
     }
+}
+
+/// The same without those that only tell the index about the document, such as its score.
+pub(super) fn content(
+    document: &ValueRef<'_>,
+    definition: &Definition,
+    dialect: Dialect,
+) -> Vec<Shown> {
+    let mut fields = all_fields(document, dialect);
+    fields.retain(|(name, _)| definition.own_sources().all(|own| *own != **name));
+    fields
 }
 
 /// What a path leads to: the first value, or from dialect 3 on an array of all.

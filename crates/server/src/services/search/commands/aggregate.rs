@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
-use slotward_resp::Args;
-use slotward_search::{AggregateRequest, Aggregation, Batch, Locator, Row};
+use slotward_resp::{Args, Reply};
+use slotward_search::{AggregateRequest, Aggregation, Batch, Locator, Row, Settings};
 
 use super::super::SearchIndex;
 use super::super::execution::{Looking, catch_up, refusal, rest};
 use super::lines::{self, Fields, Line, Lines, Warnings, fields_of, loads_all};
 use super::profile::Profile;
-use super::settings::{check_time, defaults};
+use super::settings::{check_time, client_defaults, defaults};
 use super::{cursors, find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -40,6 +40,11 @@ impl Pipeline {
     /// Whether there are no more rows.
     pub(super) fn is_over(&self) -> bool {
         self.steps.is_none() && self.lines.len() == 0
+    }
+
+    /// Writes rows that have come out, of which there are so many in all.
+    pub(super) fn reply(&self, reply: &mut Reply, lines: &[Line], total: u64) {
+        lines::reply(reply, lines, total, self.warnings, self.lines.is_expanded);
     }
 
     /// All rows. If the time runs out, they are made of the documents that were found by then.
@@ -112,11 +117,11 @@ fn parse(
     call: &NodeCall<'_>,
     index: &SearchIndex,
     words: Args<'_>,
+    settings: &Settings,
 ) -> Result<AggregateRequest, CmdError> {
     let words: Vec<&[u8]> = words.iter().collect();
     let (search, definition) = (&call.node.search, index.definition());
-    let settings = defaults(call);
-    AggregateRequest::parse(&words, &definition, &settings, search.seed()).map_err(refusal)
+    AggregateRequest::parse(&words, &definition, settings, search.seed()).map_err(refusal)
 }
 
 /// Begins to look for the documents of an aggregation.
@@ -164,7 +169,7 @@ async fn fill_share(
     slots: Option<&SlotRanges>,
     share: &mut Share,
 ) -> CommandResult {
-    let request = parse(call, index, words)?;
+    let request = parse(call, index, words, &defaults(call))?;
     let mut looking = begin(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_part();
@@ -219,11 +224,15 @@ pub(super) async fn run(
     words: Args<'_>,
     mut profile: Option<Profile>,
 ) -> CommandResult {
-    let request = parse(call, &index, words)?;
+    let request = parse(call, &index, words, &client_defaults(call))?;
     if let Some(profile) = &mut profile {
         profile.parsed(&request.query, &index.definition());
     }
-    let cursor = request.cursor.filter(|_| profile.is_none());
+    let cursor = request.cursor;
+    if cursor.is_some() && profile.is_some() {
+        return Err(CmdError::text("FT.PROFILE does not support cursor"));
+    }
+    index.note_dialect(request.options.dialect);
     let lines = Lines::new(&request, &index, call.live.data.string_bytes_max);
     let mut pipeline = if call.live.settings.cluster_enabled {
         ask_masters(call, &index, request, lines, words).await?
@@ -231,7 +240,11 @@ pub(super) async fn run(
         let looking = Some(begin(call, &index, &request, None).await);
         let is_incomplete = call.node.search.is_scanning(&index);
         let warnings = Warnings { timed_out: false, is_incomplete };
-        Pipeline { looking, warnings, ..Pipeline::new(Some(request.aggregation), lines) }
+        Pipeline {
+            looking,
+            warnings,
+            ..Pipeline::new(Some(request.aggregation.nearest_first()), lines)
+        }
     };
     if let Some(options) = cursor {
         return cursors::open(call, &index, pipeline, options).await;
@@ -239,7 +252,7 @@ pub(super) async fn run(
     let lines = pipeline.all(call).await?;
     let total = pipeline.total.unwrap_or(lines.len() as u64);
     profile.iter().for_each(|profile| profile.begin(call.reply));
-    lines::reply(call.reply, &lines, total, pipeline.warnings);
+    pipeline.reply(call.reply, &lines, total);
     if let Some(profile) = profile {
         profile.end(call.reply, lines.len() as u64, pipeline.warnings.timed_out);
     }

@@ -9,7 +9,7 @@ use slotward_search::CursorOptions;
 
 use super::super::SearchIndex;
 use super::aggregate::Pipeline;
-use super::{find, lines};
+use super::find;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Rows that a cursor gives at once, unless it is told how many.
@@ -71,7 +71,7 @@ impl Cursors {
             return Ok(0);
         }
         if self.count(&index.name).1 >= CURSORS_MAX {
-            return Err(CmdError::text("Too many cursors allocated for this index"));
+            return Err(CmdError::text("Too many cursors allocated for index"));
         }
         let cursor = Cursor {
             index: index.name.clone(),
@@ -111,7 +111,7 @@ pub(super) async fn open(
 async fn reply_rows(call: &mut NodeCall<'_>, from: &mut Pipeline, count: usize) -> CommandResult {
     let lines = from.next(call, count).await?;
     call.reply.array(2);
-    lines::reply(call.reply, &lines, lines.len() as u64, from.warnings);
+    from.reply(call.reply, &lines, lines.len() as u64);
     Ok(())
 }
 

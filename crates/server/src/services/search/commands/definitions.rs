@@ -6,26 +6,21 @@
 use std::sync::Arc;
 
 use slotward_cluster::CommonKind;
-use slotward_commands::{CmdError, EventClass};
+use slotward_commands::CmdError;
 use slotward_json::Path;
-use slotward_keyspace::{Db, DbIndex};
+use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
-use slotward_types::slot_of;
 
-use super::super::SearchIndex;
-use super::super::execution::{catch_up, refusal};
+use super::super::execution::refusal;
 use super::super::stored::Change;
 use super::questions::DropDocuments;
 use super::{check_database, check_rights, find, no_index};
 use crate::cluster::control::{self, ClusterChange, change_common};
-use crate::cluster::questions::{ask_all, is_served};
+use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
-
-/// Documents that are deleted before other clients have their turn.
-const KEYS_PER_TURN: usize = 16;
 
 /// Changes the definitions: here, or in a cluster on all nodes. There the client is answered once the sentinels have
 /// them.
@@ -130,12 +125,22 @@ pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResul
     remove_index(call, !keeps).await
 }
 
+/// `FT._DROPIFX name [KEEPDOCS]`
+pub(super) async fn drop_with_documents_if_there(call: &mut NodeCall<'_>) -> CommandResult {
+    if call.node.search.find(call.arg(1)).is_some() {
+        return drop_with_documents(call).await;
+    }
+    call.reply.ok();
+    Ok(())
+}
+
 /// Whether this word follows the index's name. No other may.
 fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
     match call.argv.len() {
         2 => Ok(false),
         3 if call.is_word(2, word) => Ok(true),
-        _ => Err(CmdError::text("Unknown argument")),
+        3 => Err(CmdError::text("Unknown argument")),
+        _ => Err(CmdError::WrongArgCount("ft.dropindex")),
     }
 }
 
@@ -171,66 +176,6 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
     call.effects.propagate([&b"FT._DROPINDEXIFX"[..], &index.name]);
     call.reply.ok();
     Ok(())
-}
-
-/// Deletes the documents that an index has in the slots that are served here.
-pub(super) async fn delete_documents(
-    call: &mut NodeCall<'_>,
-    index: &SearchIndex,
-) -> CommandResult {
-    catch_up(call).await;
-    let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
-    for (number, key) in keys.iter().enumerate() {
-        if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
-            delete(call, key).await?;
-        }
-        if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
-            tokio::task::yield_now().await;
-        }
-    }
-    Ok(())
-}
-
-/// `FT.DEL name key`
-pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
-    find(call, call.arg(1))?;
-    let key = call.arg(2).to_vec();
-    let is_removed = delete(call, &key).await?;
-    call.reply.integer(is_removed.into());
-    Ok(())
-}
-
-/// Removes a document as `DEL` does. Whether it was there.
-async fn delete(call: &mut NodeCall<'_>, key: &[u8]) -> Result<bool, CmdError> {
-    let (db, slot) = (DbIndex(0), slot_of(key));
-    call.in_slot(slot, db, |view, call| {
-        if call.node.role.load() != call.word {
-            return Err(CmdError::text("UNBLOCKED this node is not the master any more"));
-        }
-        let is_removed = remove(view, key);
-        if is_removed {
-            let command: OwnedArgs = [&b"DEL"[..], key].into_iter().collect();
-            call.worker.stats.changes.add(1);
-            match &mut call.conn.propagated {
-                Some(kept) => kept.push((db, command)),
-                None => {
-                    call.node.replication.tell_time(call.now);
-                    let commands = [(db, command.as_args())];
-                    call.conn.last_write = call.node.replication.append(Some(slot), &commands);
-                }
-            }
-            let event = (EventClass::GENERIC, "del");
-            call.node.pubsub.notify(call.live.data.notify, event, db, key);
-            call.node.tracking.flush();
-        }
-        Ok(is_removed)
-    })
-    .await
-}
-
-fn remove(view: &mut Db<'_>, key: &[u8]) -> bool {
-    let found = view.key(key);
-    view.remove(&found)
 }
 
 /// `FT._DROPINDEXIFX name`

@@ -12,7 +12,7 @@ use slotward_search::{
 
 use super::super::SearchIndex;
 use super::super::execution::{read, refusal, source_of};
-use super::super::shown::{all_fields, value_at};
+use super::super::shown::{content, value_at};
 use super::aggregate::Pipeline;
 use super::lines::{self, Line, Lines};
 use super::search::{self, Hit, INCOMPLETE, TIMED_OUT};
@@ -149,7 +149,8 @@ async fn load(
         };
         let sources = request.steps.aggregation.sources();
         let values = sources.iter().map(|source| value(&source.field)).collect();
-        let fields = lines::loads_all(&request.steps).then(|| all_fields(&document, dialect));
+        let fields =
+            lines::loads_all(&request.steps).then(|| content(&document, definition, dialect));
         let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
         Some((values, fields.collect()))
     })
@@ -194,7 +195,7 @@ fn reply_results(reply: &mut Reply, lines: &[Line]) {
         reply.map(line.len());
         for (name, value) in line {
             reply.bulk(name);
-            lines::reply_value(reply, value);
+            lines::reply_value(reply, value, false);
         }
     }
 }

@@ -4,12 +4,23 @@ use std::sync::atomic::Ordering;
 
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{
-    Definition, Failures, Field, FieldKind, IndexOptions, KeyType, Sizes, VectorAlgorithm,
+    Definition, Dialect, Failures, Field, FieldKind, KeyType, Sizes, VectorAlgorithm,
 };
 
 use super::super::execution::catch_up;
 use super::find;
 use crate::execution::call::{CommandResult, NodeCall};
+
+/// What Redis tells of the process that collects its garbage. Here there is none: indexes sweep as they go.
+const COLLECTOR: [&str; 7] = [
+    "bytes_collected",
+    "total_ms_run",
+    "total_cycles",
+    "average_cycle_time_ms",
+    "last_run_time_ms",
+    "gc_numeric_trees_missed",
+    "gc_blocks_denied",
+];
 
 /// A map whose entries are counted as they are written.
 struct Map<'r> {
@@ -62,7 +73,7 @@ fn list<T: AsRef<[u8]>>(reply: &mut Reply, items: &[T]) {
     items.iter().for_each(|item| reply.bulk(item.as_ref()));
 }
 
-/// `FT.INFO name`
+/// `FT.INFO name`. The entries stand in the order of Redis: some clients find them by their places.
 pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     catch_up(call).await;
@@ -76,7 +87,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
         let (documents, records) = (kept.len() as u64, kept.records());
         let mut reply = Map::new(call.reply);
         reply.text("index_name", &index.name);
-        reply.put("index_options", |reply| list(reply, &option_names(&definition.options)));
+        reply.put("index_options", |reply| list(reply, &option_names(definition)));
         reply.map("index_definition", |map| write_definition(map, definition));
         reply.put("attributes", |reply| {
             reply.array(definition.fields.len());
@@ -86,7 +97,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
         reply.number("max_doc_id", documents);
         reply.number("num_terms", kept.terms() as u64);
         reply.number("num_records", records);
-        write_sizes(&mut reply, &kept.sizes(), content.key_bytes());
+        write_sizes(&mut reply, &kept.sizes(), content.key_bytes(), kept.terms() as u64);
         let per = |count: u64, of: u64| count as f64 / of.max(1) as f64;
         reply.double("records_per_doc_avg", per(records, documents));
         reply.double("bytes_per_record_avg", per(kept.sizes().postings as u64, records));
@@ -98,6 +109,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
         reply.double("percent_indexed", share);
         reply.number("number_of_uses", uses);
         reply.number("cleaning", 0);
+        reply.map("gc_stats", |map| COLLECTOR.iter().for_each(|name| map.double(name, 0.0)));
         reply.map("cursor_stats", |map| {
             map.number("global_idle", cursors.0 as u64);
             map.number("global_total", cursors.0 as u64);
@@ -108,6 +120,11 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
             let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             reply.put("stopwords_list", |reply| list(reply, &words));
         }
+        reply.map("dialect_stats", |map| {
+            for (number, dialect) in (1..).zip((1..).map_while(Dialect::new)) {
+                map.number(&format!("dialect_{number}"), index.was_asked_in(dialect).into());
+            }
+        });
         reply.map("Index Errors", |map| write_failures(map, kept.failures()));
         reply.put("field statistics", |reply| {
             reply.array(definition.fields.len());
@@ -126,13 +143,15 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// What an index leaves out, in the words of `FT.CREATE`.
-fn option_names(options: &IndexOptions) -> Vec<&'static str> {
+fn option_names(definition: &Definition) -> Vec<&'static str> {
+    let options = &definition.options;
+    let texts = definition.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
     let names = [
         (options.no_offsets, "NOOFFSETS"),
         (options.no_highlights || options.no_offsets, "NOHL"),
         (options.no_fields, "NOFIELDS"),
         (options.no_frequencies, "NOFREQS"),
-        (options.many_text_fields, "MAXTEXTFIELDS"),
+        (options.many_text_fields || texts.count() > 32, "MAXTEXTFIELDS"),
     ];
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
@@ -219,22 +238,24 @@ fn flags(field: &Field) -> Vec<&'static str> {
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
 
-fn write_sizes(map: &mut Map<'_>, sizes: &Sizes, key_bytes: usize) {
-    let total = sizes.total() + key_bytes;
+fn write_sizes(map: &mut Map<'_>, sizes: &Sizes, key_bytes: usize, terms: u64) {
+    let megabytes = |bytes: usize| bytes as f64 / f64::from(1 << 20);
+    map.double("inverted_sz_mb", megabytes(sizes.postings));
+    map.double("vector_index_sz_mb", megabytes(sizes.vectors));
+    // Blocks are not counted. Each term has at least one.
+    map.number("total_inverted_index_blocks", terms);
     for (name, bytes) in [
-        ("inverted_sz_mb", sizes.postings),
-        ("vector_index_sz_mb", sizes.vectors),
         // Places of words are counted with the rest of the postings.
         ("offset_vectors_sz_mb", 0),
-        ("geoshapes_sz_mb", sizes.shapes),
         ("doc_table_size_mb", sizes.documents),
         ("sortable_values_size_mb", sizes.texts),
         ("key_table_size_mb", key_bytes),
         ("tag_overhead_sz_mb", sizes.tags),
         ("text_overhead_sz_mb", sizes.terms),
-        ("total_index_memory_sz_mb", total),
+        ("total_index_memory_sz_mb", sizes.total() + key_bytes),
+        ("geoshapes_sz_mb", sizes.shapes),
     ] {
-        map.double(name, bytes as f64 / f64::from(1 << 20));
+        map.double(name, megabytes(bytes));
     }
 }
 

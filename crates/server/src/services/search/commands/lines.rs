@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use slotward_commands::CmdError;
 use slotward_resp::{Protocol, Reply};
-use slotward_search::{AggregateRequest, Dialect, Locator, Row, Value};
+use slotward_search::{AggregateRequest, Dialect, Locator, Matches, Presence, Row, Value};
 
 use super::super::SearchIndex;
 use super::super::execution::read;
-use super::super::shown::all_fields;
-use super::search::reply_warnings;
+use super::super::shown::{content, reply_expanded};
+use super::search::{format_name, reply_warnings};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// A row of the reply: names and values.
@@ -42,7 +42,7 @@ pub(super) async fn fields_of(
     let key: Box<[u8]> = index.look(|content| content.key(locator).map(Box::from))?;
     read(call, &key, |view| {
         let found = view.key(&key);
-        let fields = all_fields(&view.peek(&found)?, dialect).into_iter();
+        let fields = content(&view.peek(&found)?, &index.definition(), dialect).into_iter();
         Some(fields.map(|(name, text)| (name.into_vec(), text)).collect())
     })
     .await
@@ -52,8 +52,10 @@ pub(super) async fn fields_of(
 pub(super) struct Lines {
     names: Vec<Arc<[u8]>>,
     index: Arc<SearchIndex>,
-    /// Groups have all their values, also those that are none.
-    is_grouped: bool,
+    /// When a row has the value of each name.
+    presences: Vec<Presence>,
+    /// `FORMAT EXPAND`
+    pub(super) is_expanded: bool,
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
     /// Fields that other nodes have read already, by the rows' places.
@@ -73,7 +75,8 @@ impl Lines {
         Lines {
             names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
             index: index.clone(),
-            is_grouped: request.aggregation.is_grouped(),
+            presences: request.aggregation.presences(),
+            is_expanded: request.options.is_expanded,
             loads_all: loads_all(request),
             found: Vec::new(),
             dialect: request.options.dialect,
@@ -105,19 +108,26 @@ impl Lines {
     /// Adds rows that have come out of the steps.
     pub(super) async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
         for row in rows {
-            let mut line = Line::new();
+            let mut fields = Line::new();
             if self.loads_all {
                 // Its document may have gone meanwhile.
-                let Some(fields) = self.all_fields(call, &row).await else { continue };
-                line = fields;
+                let Some(all) = self.all_fields(call, &row).await else { continue };
+                fields = all;
             }
-            let known = line.len();
-            for (name, value) in self.names.iter().zip(row.values) {
-                let is_shown = self.is_grouped || !value.is_null();
-                if is_shown && !line[..known].iter().any(|(known, _)| known == name) {
-                    line.push((name.clone(), value));
+            let mut line = Line::new();
+            for ((name, presence), value) in self.names.iter().zip(&self.presences).zip(row.values)
+            {
+                let own = fields.iter().position(|(field, _)| field == name);
+                let own = own.map(|at| fields.remove(at));
+                match presence {
+                    Presence::Always => line.push((name.clone(), value)),
+                    // As it was written, not as it is sorted.
+                    Presence::IfAny if own.is_some() => line.extend(own),
+                    Presence::IfAny if !value.is_null() => line.push((name.clone(), value)),
+                    Presence::IfAny | Presence::Never => {}
                 }
             }
+            line.append(&mut fields);
             self.push(line)?;
         }
         Ok(())
@@ -130,24 +140,27 @@ impl Lines {
             Some(fields) => fields,
             None => fields_of(call, &self.index, locator, self.dialect).await?,
         };
-        Some(fields.into_iter().map(|(name, text)| (Arc::from(name), Value::text(text))).collect())
+        let value = |text: Vec<u8>| match self.is_expanded {
+            true => Value::Matches(Matches { first: Value::Null, json: text.into() }.into()),
+            false => Value::text(text),
+        };
+        Some(fields.into_iter().map(|(name, text)| (Arc::from(name), value(text))).collect())
     }
 }
 
 /// What a line takes, about.
 fn bytes_of(line: &Line) -> usize {
-    fn inside(value: &Value) -> usize {
-        match value {
-            Value::Null | Value::Number(_) => 0,
-            Value::Text(text) => text.len(),
-            Value::List(values) => values.iter().map(|value| inside(value) + 24).sum(),
-        }
-    }
-    48 + line.iter().map(|(name, value)| name.len() + inside(value) + 48).sum::<usize>()
+    48 + line.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48).sum::<usize>()
 }
 
 /// Writes rows of an aggregation, of which there are so many in all.
-pub(super) fn reply(reply: &mut Reply, lines: &[Line], total: u64, warnings: Warnings) {
+pub(super) fn reply(
+    reply: &mut Reply,
+    lines: &[Line],
+    total: u64,
+    warnings: Warnings,
+    is_expanded: bool,
+) {
     let is_map = reply.protocol() != Protocol::Resp2;
     if is_map {
         reply.map(5);
@@ -156,7 +169,7 @@ pub(super) fn reply(reply: &mut Reply, lines: &[Line], total: u64, warnings: War
         reply.bulk(b"total_results");
         reply.unsigned(total);
         reply.bulk(b"format");
-        reply.bulk(b"STRING");
+        reply.bulk(format_name(is_expanded));
         reply.bulk(b"results");
         reply.array(lines.len());
     } else {
@@ -171,7 +184,7 @@ pub(super) fn reply(reply: &mut Reply, lines: &[Line], total: u64, warnings: War
         reply.map(line.len());
         for (name, value) in line {
             reply.bulk(name);
-            reply_value(reply, value);
+            reply_value(reply, value, is_expanded);
         }
         if is_map {
             reply.bulk(b"values");
@@ -183,13 +196,15 @@ pub(super) fn reply(reply: &mut Reply, lines: &[Line], total: u64, warnings: War
     }
 }
 
-pub(super) fn reply_value(reply: &mut Reply, value: &Value) {
+pub(super) fn reply_value(reply: &mut Reply, value: &Value, is_expanded: bool) {
     match value {
         Value::List(values) => {
             reply.array(values.len());
-            values.iter().for_each(|value| reply_value(reply, value));
+            values.iter().for_each(|value| reply_value(reply, value, is_expanded));
         }
         Value::Null => reply.null(),
+        Value::Number(number) if is_expanded => reply.double(*number),
+        Value::Matches(matches) if is_expanded => reply_expanded(reply, &matches.json),
         _ => reply.bulk(&value.bytes()),
     }
 }

@@ -7,7 +7,7 @@ use slotward_search::{Dialect, FieldKind, SearchRequest};
 
 use super::super::SearchIndex;
 use super::super::execution::{catch_up, read, refusal};
-use super::super::shown::all_fields;
+use super::super::shown::content;
 use super::settings::defaults;
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
@@ -51,10 +51,10 @@ pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 async fn reply_document(call: &mut NodeCall<'_>, index: &SearchIndex, key: &[u8]) {
-    let is_there = index.look(|content| content.number(key).is_some());
+    let is_there = index.look(|kept| kept.number(key).is_some());
     let fields = read(call, key, |view| {
         let found = view.key(key);
-        Some(all_fields(&view.peek(&found)?, Dialect::Two))
+        Some(content(&view.peek(&found)?, &index.definition(), Dialect::Two))
     })
     .await;
     let Some(fields) = fields.filter(|_| is_there) else { return call.reply.null() };

@@ -4,6 +4,7 @@ mod aggregate;
 mod cursors;
 mod definitions;
 mod dictionaries;
+mod documents;
 mod hybrid;
 mod info;
 mod lines;
@@ -54,6 +55,25 @@ const fn query(
         complexity: "O(N) with N documents that fit, at worst.",
         ..command(name, arity, Flags::READ, args, summary)
     }
+}
+
+const fn add_document(name: &'static str) -> NodeCommand {
+    const KEYS: &[Keys] = &[Keys::at(2, Access::CHANGE)];
+    const ARGS: &[Arg] = &[
+        INDEX,
+        Arg::key("key"),
+        Arg::string("score"),
+        OPTIONS,
+        Arg::word("fields", "FIELDS"),
+        Arg::string("field-and-value").optional().multiple(),
+    ];
+    NodeCommand::new(
+        Command {
+            keys: KEYS,
+            ..command(name, -4, WRITE, ARGS, "Writes a document, as HSET does.")
+        },
+        Handler::Async(|call| Box::pin(documents::add(call))),
+    )
 }
 
 /// Rows of the family.
@@ -117,6 +137,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "Removes an index, and its documents unless they are to be kept.",
         ),
         Handler::Async(|call| Box::pin(definitions::drop_with_documents(call))),
+    ),
+    NodeCommand::new(
+        command(
+            "ft._dropifx",
+            -2,
+            Flags::WRITE,
+            &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
+            "Does what FT.DROP does, if there is an index of this name.",
+        ),
+        Handler::Async(|call| Box::pin(definitions::drop_with_documents_if_there(call))),
     ),
     NodeCommand::new(
         command(
@@ -350,7 +380,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             keys: &[Keys::at(2, Access::REMOVE)],
             ..command("ft.del", -3, Flags::WRITE, &[INDEX, Arg::key("key")], "Deletes a document.")
         },
-        Handler::Async(|call| Box::pin(definitions::delete_one(call))),
+        Handler::Async(|call| Box::pin(documents::delete_one(call))),
+    ),
+    add_document("ft.add"),
+    add_document("ft.safeadd"),
+    NodeCommand::new(
+        command("ft.synadd", -3, WRITE, &[INDEX, OPTIONS], "Refers to FT.SYNUPDATE."),
+        Handler::Immediate(|_| Err(CmdError::text("No longer supported, use FT.SYNUPDATE"))),
     ),
     NodeCommand::new(
         query("ft.tagvals", 3, &[INDEX, Arg::string("field")], "Lists the tags of a field."),

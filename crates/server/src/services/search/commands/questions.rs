@@ -10,7 +10,7 @@ use slotward_search::{Candidate, Value};
 use super::super::SearchIndex;
 use super::super::execution::catch_up;
 use super::aggregate::{self, Share};
-use super::definitions::delete_documents;
+use super::documents::delete_documents;
 use super::hybrid::{self, Both};
 use super::lines::{Fields, Warnings};
 use super::search::{self, Found, Hit};
@@ -292,7 +292,9 @@ fn sent(value: &Value) -> Sent {
     match value {
         Value::Null => None,
         Value::Number(number) => Some(Ok(*number)),
-        Value::Text(_) | Value::List(_) => Some(Err(value.bytes().into_owned())),
+        Value::Text(_) | Value::List(_) | Value::Matches(_) => {
+            Some(Err(value.bytes().into_owned()))
+        }
     }
 }
 

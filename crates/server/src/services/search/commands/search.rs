@@ -1,19 +1,19 @@
 //! `FT.SEARCH`
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::ValueRef;
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_search::{Batch, Definition, Locator, Row, SearchRequest, Value};
+use slotward_search::{Batch, Definition, Dialect, KeyType, Locator, Row, SearchRequest, Value};
 
 use super::super::SearchIndex;
 use super::super::execution::{Looking, catch_up, read, refusal};
-use super::super::shown::{Shown, all_fields, field_at};
+use super::super::shown::{Shown, content, field_at, reply_expanded};
 use super::profile::Profile;
-use super::settings::{check_time, defaults};
+use super::settings::{check_time, client_defaults, defaults};
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -70,9 +70,10 @@ pub(super) async fn run(
     mut profile: Option<Profile>,
 ) -> CommandResult {
     let arguments: Vec<&[u8]> = words.iter().collect();
-    let settings = defaults(call);
+    let settings = client_defaults(call);
     let definition = index.definition();
     let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
+    index.note_dialect(request.options.dialect);
     if let Some(profile) = &mut profile {
         profile.parsed(&request.query, &definition);
     }
@@ -240,19 +241,14 @@ async fn describe(
     let locator = row.locator.expect("documents are somewhere");
     let key: Box<[u8]> = index.look(|content| content.key(locator).map(Box::from))?;
     let sorted = request.sort_by.is_some();
-    let sort = sorted.then(|| row.values[0].clone());
+    let sort = sorted.then(|| row.values[0].plain().clone());
     let (fields, payload) = read(call, &key, |view| {
         let found = view.key(&key);
         let document = view.peek(&found)?;
         let dialect = request.options.dialect;
-        let payload = definition.payload_field.as_ref().filter(|_| request.options.with_payloads);
+        let payload = definition.payload_source().filter(|_| request.options.with_payloads);
         let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
-        let mut fields = fields(&key, &document, request, &row);
-        if request.returned.is_none() {
-            // The payload has its own place in the reply.
-            fields.retain(|(name, _)| Some(name) != definition.payload_field.as_ref());
-        }
-        Some((fields, payload))
+        Some((fields(&key, &document, (definition, request), &row), payload))
     })
     .await?;
     let is_near = request.query.nearest_count().is_some();
@@ -261,7 +257,12 @@ async fn describe(
 }
 
 /// The fields that the reply has of a document.
-fn fields(key: &[u8], document: &ValueRef<'_>, request: &SearchRequest, row: &Row) -> Vec<Shown> {
+fn fields(
+    key: &[u8],
+    document: &ValueRef<'_>,
+    (definition, request): (&Definition, &SearchRequest),
+    row: &Row,
+) -> Vec<Shown> {
     if request.options.no_content {
         return Vec::new();
     }
@@ -271,10 +272,16 @@ fn fields(key: &[u8], document: &ValueRef<'_>, request: &SearchRequest, row: &Ro
     let first = usize::from(request.sort_by.is_some());
     let own: BTreeMap<&[u8], &Value> =
         columns.iter().zip(&row.values).skip(first).map(|(name, value)| (&**name, value)).collect();
+    let is_expanded = request.options.is_expanded;
+    let text_of = |value: &Value| match value {
+        // With all digits: it becomes a number again.
+        Value::Number(number) if is_expanded => number.to_string().into_bytes(),
+        _ => value.bytes().into_owned(),
+    };
     if let Some(returned) = &request.returned {
         let field = |one: &slotward_search::Returned| {
             let text = match own.get(&*one.source) {
-                Some(value) => Some(value.bytes().into_owned()),
+                Some(value) => (!value.is_null()).then(|| text_of(value)),
                 None => field_at(key, document, &one.source, dialect),
             };
             Some((one.name.clone(), text?))
@@ -284,11 +291,15 @@ fn fields(key: &[u8], document: &ValueRef<'_>, request: &SearchRequest, row: &Ro
     let mut fields: Vec<Shown> = Vec::new();
     for (name, value) in columns.iter().zip(&row.values) {
         if !value.is_null() && !fields.iter().any(|(known, _)| known == name) {
-            fields.push((name.clone(), value.bytes().into_owned()));
+            let shows_matches = definition.key_type == KeyType::Json && dialect >= Dialect::Three;
+            let field = definition.field(name).map(|field| &definition.fields[field]);
+            let field = field.filter(|field| shows_matches && (is_expanded || !field.sortable));
+            let matches = field.and_then(|field| field_at(key, document, &field.source, dialect));
+            fields.push((name.clone(), matches.unwrap_or_else(|| text_of(value))));
         }
     }
     let known = fields.len();
-    for (name, text) in all_fields(document, dialect) {
+    for (name, text) in content(document, definition, dialect) {
         match fields[..known].iter_mut().find(|(known, _)| *known == name) {
             // As it was written, not as it is sorted.
             Some((_, shown)) => *shown = text,
@@ -315,19 +326,27 @@ fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
         reply.bulk(b"total_results");
         reply.unsigned(found.total);
         reply.bulk(b"format");
-        reply.bulk(b"STRING");
+        reply.bulk(format_name(options.is_expanded));
         reply.bulk(b"results");
         reply.array(found.hits.len());
     }
+    let returned = request.returned.iter().flatten();
+    let keys = returned.filter(|one| *one.source == *b"__key").map(|one| &*one.name).collect();
     for hit in &found.hits {
-        reply_hit(reply, request, hit);
+        reply_hit(reply, request, hit, &keys);
     }
     if reply.protocol() != Protocol::Resp2 {
         reply_warnings(reply, found.timed_out, found.is_incomplete);
     }
 }
 
-fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit) {
+/// What a reply in RESP3 calls the form of its values.
+pub(super) fn format_name(is_expanded: bool) -> &'static [u8] {
+    if is_expanded { b"EXPAND" } else { b"STRING" }
+}
+
+/// Fields with these names are the document's key.
+fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTreeSet<&[u8]>) {
     let options = &request.options;
     let is_map = reply.protocol() != Protocol::Resp2;
     let name = |reply: &mut Reply, name: &str| {
@@ -372,7 +391,13 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit) {
         reply.map(hit.fields.len());
         for (name, text) in &hit.fields {
             reply.bulk(name);
-            reply.bulk(text);
+            if !options.is_expanded || keys.contains(&**name) {
+                reply.bulk(text);
+            } else if let Some(distance) = slotward_commands::parse_double(text) {
+                reply.double(distance);
+            } else {
+                reply_expanded(reply, text);
+            }
         }
     }
     name(reply, "values");

@@ -13,8 +13,12 @@ use crate::execution::call::{CommandResult, NodeCall};
 enum Source {
     /// The node's setting of this name.
     Setting(&'static str),
+    /// The same, where -1 means no limit.
+    Limit(&'static str),
     /// It is always this.
     Fixed(&'static str),
+    /// It tunes a part of Redis that is not here, such as its collector. Any value is taken, and this one is shown.
+    Unused(&'static str),
 }
 
 const SETTINGS: &[(&str, Source)] = &[
@@ -22,13 +26,35 @@ const SETTINGS: &[(&str, Source)] = &[
     ("ON_TIMEOUT", Source::Setting("search-on-timeout")),
     ("DEFAULT_DIALECT", Source::Setting("search-default-dialect")),
     ("DEFAULT_SCORER", Source::Setting("search-default-scorer")),
-    ("MAXSEARCHRESULTS", Source::Setting("search-max-search-results")),
+    ("MAXSEARCHRESULTS", Source::Limit("search-max-search-results")),
     ("MAXEXPANSIONS", Source::Setting("search-max-prefix-expansions")),
     ("MAXPREFIXEXPANSIONS", Source::Setting("search-max-prefix-expansions")),
     ("MINPREFIX", Source::Setting("search-min-prefix")),
-    ("MAXAGGREGATERESULTS", Source::Fixed("unlimited")),
+    ("MAXAGGREGATERESULTS", Source::Limit("search-max-aggregate-results")),
     ("CURSOR_MAX_IDLE", Source::Fixed("300000")),
+    ("MINSTEMLEN", Source::Fixed("4")),
+    ("MULTI_TEXT_SLOP", Source::Fixed("100")),
+    ("MAXDOCTABLESIZE", Source::Fixed("1000000")),
+    ("NOGC", Source::Fixed("false")),
+    ("GCSCANSIZE", Source::Unused("100")),
+    ("FORK_GC_RUN_INTERVAL", Source::Unused("30")),
+    ("FORK_GC_CLEAN_THRESHOLD", Source::Unused("100")),
+    ("FORK_GC_RETRY_INTERVAL", Source::Unused("5")),
+    ("FORKGC_SLEEP_BEFORE_EXIT", Source::Unused("0")),
+    ("UNION_ITERATOR_HEAP", Source::Unused("20")),
+    ("BG_INDEX_SLEEP_GAP", Source::Unused("100")),
+    ("VSS_MAX_RESIZE", Source::Unused("0")),
+    ("WORKERS", Source::Unused("0")),
+    ("MIN_OPERATION_WORKERS", Source::Unused("4")),
+    ("_NUMERIC_COMPRESS", Source::Unused("false")),
+    ("_NUMERIC_RANGES_PARENTS", Source::Unused("0")),
+    ("_FREE_RESOURCE_ON_THREAD", Source::Unused("true")),
+    ("_PRINT_PROFILE_CLOCK", Source::Unused("true")),
+    ("_PRIORITIZE_INTERSECT_UNION_CHILDREN", Source::Unused("false")),
 ];
+
+/// A limit from which on there is none, as in Redis 8.
+const UNLIMITED: usize = 1 << 31;
 
 /// What a query is read with that says nothing else.
 pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
@@ -38,11 +64,19 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
         dialect: Dialect::new(settings.search_default_dialect).expect("the setting was checked"),
         scorer: scorer.expect("the setting was checked"),
         search_rows_max: settings.search_max_search_results,
+        aggregate_rows_max: Some(settings.search_max_aggregate_results)
+            .filter(|most| *most < UNLIMITED),
+        can_expand: true,
         patterns: PatternLimits {
             words_max: settings.search_max_prefix_expansions,
             bytes_min: settings.search_min_prefix,
         },
     }
+}
+
+/// The same for a client's own query. Other nodes ask for shares in RESP2, whatever their client speaks.
+pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
+    Settings { can_expand: call.reply.protocol() != Protocol::Resp2, ..defaults(call) }
 }
 
 /// Refuses a part of an answer where only whole ones are wanted.
@@ -51,22 +85,27 @@ pub(super) fn check_time(call: &NodeCall<'_>, timed_out: bool) -> CommandResult 
     if fails { Err(CmdError::text(TIMED_OUT)) } else { Ok(()) }
 }
 
-/// `FT.CONFIG GET pattern`, `FT.CONFIG SET name value`
+/// `FT.CONFIG GET|HELP pattern`, `FT.CONFIG SET name value`
 pub(super) fn config(call: &mut NodeCall<'_>) -> CommandResult {
     let name = call.arg(2).to_ascii_uppercase();
-    if call.is_word(1, "GET") && call.argv.len() == 3 {
+    if (call.is_word(1, "GET") || call.is_word(1, "HELP")) && call.argv.len() == 3 {
         get(call, &name);
         return Ok(());
     }
     if !call.is_word(1, "SET") || call.argv.len() != 4 {
         return Err(CmdError::text("No such configuration action"));
     }
-    let setting = match SETTINGS.iter().find(|(known, _)| known.as_bytes() == name) {
-        Some((_, Source::Setting(setting))) => *setting,
-        Some(_) => return Err(CmdError::text("Not modifiable at runtime")),
+    let value = call.text(3);
+    let (setting, value) = match SETTINGS.iter().find(|(known, _)| known.as_bytes() == name) {
+        Some((_, Source::Limit(setting))) if value == "-1" => (*setting, UNLIMITED.to_string()),
+        Some((_, Source::Setting(setting) | Source::Limit(setting))) => (*setting, value),
+        Some((_, Source::Fixed(_))) => return Err(CmdError::text("Not modifiable at runtime")),
+        Some((_, Source::Unused(_))) => {
+            call.reply.ok();
+            return Ok(());
+        }
         None => return Err(CmdError::text("Invalid option")),
     };
-    let value = String::from_utf8_lossy(call.arg(3)).into_owned();
     change(call.worker, |config| {
         config.set(&[(setting, value.as_str())], false).map_err(|error| error.to_string())
     })
@@ -86,12 +125,14 @@ fn get(call: &mut NodeCall<'_>, pattern: &[u8]) {
     }
     for (name, source) in found {
         let value = match source {
-            Source::Fixed(value) => (*value).to_owned(),
-            Source::Setting(setting) => {
+            Source::Fixed(value) | Source::Unused(value) => (*value).to_owned(),
+            Source::Setting(setting) | Source::Limit(setting) => {
                 let found = call.node.config.lock().get(&[setting.as_bytes()]);
                 found.into_iter().map(|(_, value)| value).next().expect("there is such a setting")
             }
         };
+        let is_unlimited = matches!(source, Source::Limit(_)) && value.parse() == Ok(UNLIMITED);
+        let value = if is_unlimited { "unlimited" } else { &value };
         if !is_map {
             call.reply.array(2);
         }

@@ -1,0 +1,163 @@
+//! Commands of search that write documents: `FT.ADD`, `FT.DEL`, and indexes that take theirs along.
+//!
+//! Replicas and files get them as `HSET` and `DEL`.
+
+use slotward_commands::{CmdError, EventClass};
+use slotward_keyspace::{Db, DbIndex};
+use slotward_resp::OwnedArgs;
+use slotward_search::{AddRequest, Definition, KeyType};
+use slotward_types::slot_of;
+
+use super::super::SearchIndex;
+use super::super::copied::Sources;
+use super::super::execution::{catch_up, refusal};
+use super::find;
+use crate::cluster::questions::is_served;
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// Documents that are deleted before other clients have their turn.
+const KEYS_PER_TURN: usize = 16;
+
+/// Indexes are about this one.
+const DB: DbIndex = DbIndex(0);
+
+/// `FT.ADD name key score [REPLACE [PARTIAL] [NOCREATE]] [IF condition] … FIELDS field value …`
+pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
+    let (argv, definition) = (call.argv, find(call, call.arg(1))?.definition());
+    if definition.key_type != KeyType::Hash {
+        return Err(CmdError::text("FT.ADD writes hashes, and this index is about JSON documents"));
+    }
+    let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
+    let request = AddRequest::parse(&words, &definition).map_err(refusal)?;
+    call.in_slot(slot_of(key), DB, |view, call| {
+        check_place(call, key)?;
+        if !may_write(view, key, &definition, &request)? {
+            call.reply.simple("NOADD");
+            return Ok(());
+        }
+        let mut commands = Vec::new();
+        if !request.is_partial && remove(view, key) {
+            commands.push(("del", EventClass::GENERIC, [&b"DEL"[..], key].into_iter().collect()));
+        }
+        if !request.fields.is_empty() {
+            let found = view.key(key);
+            let hash = view.hash_or_new(&found)?;
+            for (field, value) in &request.fields {
+                hash.insert(field, value, &call.live.data.limits);
+            }
+            let pairs = request.fields.iter().flat_map(|(field, value)| [*field, *value]);
+            let command = [&b"HSET"[..], key].into_iter().chain(pairs).collect();
+            commands.push(("hset", EventClass::HASH, command));
+        }
+        record(call, view, key, commands);
+        call.reply.ok();
+        Ok(())
+    })
+    .await
+}
+
+/// Whether the document that is there, if any, lets the request write.
+fn may_write(
+    view: &mut Db<'_>,
+    key: &[u8],
+    definition: &Definition,
+    request: &AddRequest<'_>,
+) -> Result<bool, CmdError> {
+    let found = view.key(key);
+    let Some(value) = view.peek(&found) else {
+        let absent = CmdError::text("Document does not exist");
+        return if request.must_exist { Err(absent) } else { Ok(true) };
+    };
+    let document = Sources::of(definition).copy(key, &value);
+    let document = document.ok_or(CmdError::text("Invalid Redis key"))?;
+    if !request.replaces {
+        return Err(CmdError::text("Document already exists"));
+    }
+    request.allows(definition, &document).map_err(refusal)
+}
+
+/// Deletes the documents that an index has in the slots that are served here.
+pub(super) async fn delete_documents(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+) -> CommandResult {
+    catch_up(call).await;
+    let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
+    for (number, key) in keys.iter().enumerate() {
+        if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
+            delete(call, key).await?;
+        }
+        if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+/// `FT.DEL name key`
+pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
+    find(call, call.arg(1))?;
+    let key = call.arg(2).to_vec();
+    let is_removed = delete(call, &key).await?;
+    call.reply.integer(is_removed.into());
+    Ok(())
+}
+
+/// Removes a document as `DEL` does. Whether it was there.
+async fn delete(call: &mut NodeCall<'_>, key: &[u8]) -> Result<bool, CmdError> {
+    call.in_slot(slot_of(key), DB, |view, call| {
+        check_place(call, key)?;
+        let is_removed = remove(view, key);
+        if is_removed {
+            let command = [&b"DEL"[..], key].into_iter().collect();
+            record(call, view, key, vec![("del", EventClass::GENERIC, command)]);
+        }
+        Ok(is_removed)
+    })
+    .await
+}
+
+/// Role and slot may have gone while the command waited for the slot's lock.
+fn check_place(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
+    if call.node.role.load() != call.word {
+        return Err(CmdError::text("UNBLOCKED this node is not the master any more"));
+    }
+    if call.node.is_cluster() && !is_served(call.node, slot_of(key)) {
+        return Err(CmdError::text("TRYAGAIN the key's slot has moved"));
+    }
+    Ok(())
+}
+
+fn remove(view: &mut Db<'_>, key: &[u8]) -> bool {
+    let found = view.key(key);
+    view.remove(&found)
+}
+
+/// Tells replicas, files and listeners what was done to a key: events with their classes, and commands. Its slot is
+/// held.
+fn record(
+    call: &mut NodeCall<'_>,
+    view: &mut Db<'_>,
+    key: &[u8],
+    done: Vec<(&'static str, EventClass, OwnedArgs)>,
+) {
+    if done.is_empty() {
+        return;
+    }
+    call.worker.stats.changes.add(1);
+    // A key that had ended goes first: its removal must not follow the new one.
+    call.propagate_expired(view);
+    match &mut call.conn.propagated {
+        Some(kept) => kept.extend(done.iter().map(|(.., command)| (DB, command.clone()))),
+        None => {
+            call.node.replication.tell_time(call.now);
+            let commands: Vec<_> =
+                done.iter().map(|(.., command)| (DB, command.as_args())).collect();
+            call.conn.last_write = call.node.replication.append(Some(slot_of(key)), &commands);
+        }
+    }
+    for (name, class, _) in done {
+        call.node.pubsub.notify(call.live.data.notify, (class, name), DB, key);
+    }
+    call.node.tracking.flush();
+}
