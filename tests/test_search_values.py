@@ -164,7 +164,7 @@ def test_info_has_its_entries_where_clients_count_them(node: Process) -> None:
     node.call("FT.CREATE", "items", *ITEMS)
     keys(node, "*")
     info = node.call("FT.INFO", "items")
-    assert [info.index(name) // 2 for name in ("total_inverted_index_blocks", "gc_stats", "dialect_stats")] == [10, 29, 31]
+    assert (info[20], info[58], info[62]) == ("total_inverted_index_blocks", "gc_stats", "dialect_stats")
     assert info[63] == ["dialect_1", 0, "dialect_2", 1, "dialect_3", 0, "dialect_4", 0]
 
 
