@@ -21,12 +21,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=3)
-    chosen = parser.parse_args()
-    writes = batches(0, KEYS, "")
+    parser.set_defaults(workers=1)
+    chosen, trial = parser.parse_args(), parser.parse_args(["--seconds", "1"])
+    writes = batches(0, KEYS, "", 1)
     with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder:
         servers = {name: process.start() for name, process in cpu.servers(folder).items() if name in SERVERS}
-        rate = min(measure(server, 1, 0, writes, 0)[0][0] for server in servers.values()) / 2
-        rounds = [{name: measure(server, chosen.seconds, rate, writes, 0)[1] for name, server in servers.items()}
+        rate = min(measure(server, trial, 0, writes, 0)[0][0] for server in servers.values()) / 2
+        rounds = [{name: measure(server, chosen, rate, writes, 0)[1] for name, server in servers.items()}
                   for _ in range(chosen.rounds)]
         print(f"{rate:.0f} writes a second\n{'':10}{'median':>8}{'p99':>8}{'p99.9':>8}")
         for name, server in servers.items():
