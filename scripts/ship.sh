@@ -40,11 +40,13 @@ vector() {
     awk -v seed="$1" 'BEGIN { srand(seed); for (i = 0; i < 128; i++) printf "xx%c?", 97 + int(rand() * 26) }'
 }
 
-# What JSON, time series, sketches and search need. Code that no command runs is made small, not fast.
+# What long bitmaps, JSON, time series, sketches and search need. Code that no command runs is made small, not fast.
 prepare() {
     {
         cat <<'COMMANDS'
 JSON.SET document $ '{"name":"some","home":{"rooms":2}}'
+SETBIT bits:one 8000000 1
+SETBIT bits:other 8000000 1
 BF.RESERVE bloom 0.01 100000
 CF.RESERVE cuckoo 400000
 CMS.INITBYDIM counts 2000 5
@@ -154,6 +156,12 @@ COMMANDS
         # shellcheck disable=SC2086
         load -n 100 -c 1 $line
     done <<'QUERIES'
+BITOP AND bits:both bits:one bits:other
+BITOP OR bits:both bits:one bits:other
+BITOP XOR bits:both bits:one bits:other
+BITOP NOT bits:both bits:one
+BITCOUNT bits:one
+BITPOS bits:one 1
 TS.RANGE even - +
 TS.RANGE even - + AGGREGATION avg 60000
 FT.SEARCH docs words
