@@ -101,9 +101,19 @@ fn word_at(input: &[u8], at: usize) -> Option<u64> {
     input.get(at..at + WORD)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
-/// How many bytes from `at` on are the same as those so far back.
-#[inline]
+/// How many bytes from `at` on are the same as those so far back. The first word is.
+#[inline(always)]
 fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
+    match (word_at(input, at + WORD), word_at(input, at - distance + WORD)) {
+        (Some(here), Some(before)) if here != before => {
+            WORD + (here ^ before).trailing_zeros() as usize / 8
+        }
+        _ => long_match_len(input, at, distance),
+    }
+}
+
+#[inline(never)]
+fn long_match_len(input: &[u8], at: usize, distance: usize) -> usize {
     let here = &input[at..(at + COPY_MAX).min(input.len())];
     let before = &input[at - distance..][..here.len()];
     let (words, words_before) = (here.as_chunks::<WORD>().0, before.as_chunks::<WORD>().0);
@@ -118,23 +128,26 @@ fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
 }
 
 /// Writes bytes as they are and returns where the next ones go.
-#[inline]
-fn put_literals(out: &mut [u8], mut to: usize, input: &[u8], literals: Range<usize>) -> usize {
-    let mut from = literals.start;
+#[inline(always)]
+fn put_literals(out: &mut [u8], to: usize, input: &[u8], literals: Range<usize>) -> usize {
     // Between two copies there are mostly a few, or none. Both are written alike: which it is cannot be foreseen.
-    if let len @ 0..=WORD = literals.end - from
-        && let Some(word) = word_at(input, from)
+    if let len @ 0..=WORD = literals.end - literals.start
+        && let Some(word) = word_at(input, literals.start)
     {
-        let place = &mut out[to..][..1 + WORD];
+        let place = &mut out[to..to + 1 + WORD];
         place[0] = (len as u8).wrapping_sub(1);
         place[1..].copy_from_slice(&word.to_le_bytes());
         return to + len + usize::from(len > 0);
     }
-    while from < literals.end {
-        let len = (literals.end - from).min(LITERALS_MAX);
-        out[to] = (len - 1) as u8;
-        copy(out, to + 1, input, from, len);
-        (to, from) = (to + 1 + len, from + len);
+    put_many_literals(out, to, &input[literals])
+}
+
+#[inline(never)]
+fn put_many_literals(out: &mut [u8], mut to: usize, literals: &[u8]) -> usize {
+    for some in literals.chunks(LITERALS_MAX) {
+        out[to] = (some.len() - 1) as u8;
+        out[to + 1..][..some.len()].copy_from_slice(some);
+        to += 1 + some.len();
     }
     to
 }
@@ -146,22 +159,9 @@ fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
     let high = (distance >> 8) as u8;
     let is_long = len >= 7;
     let second = if is_long { len - 7 } else { distance };
-    out[to..][..3].copy_from_slice(&[(len.min(7) as u8) << 5 | high, second as u8, distance as u8]);
+    let form = [(len.min(7) as u8) << 5 | high, second as u8, distance as u8];
+    out[to..to + 3].copy_from_slice(&form);
     to + 2 + usize::from(is_long)
-}
-
-/// Copies some bytes; what stands behind them in `out` is overwritten later. Most are few, and then this is much faster
-/// than a call for just them.
-#[inline]
-fn copy(out: &mut [u8], to: usize, input: &[u8], from: usize, len: usize) {
-    if len <= WORD
-        && let Some(word) = input[from..].first_chunk::<WORD>()
-        && let Some(out) = out[to..].first_chunk_mut::<WORD>()
-    {
-        *out = *word;
-    } else {
-        out[to..to + len].copy_from_slice(&input[from..from + len]);
-    }
 }
 
 /// The string that `input` is the compressed form of.
@@ -174,58 +174,65 @@ pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> 
     if len > input.len().div_ceil(3).saturating_mul(COPY_MAX) {
         return Err(RdbError::BadCompression);
     }
-    let mut out = vec![0; len];
-    match expand(input, &mut out) {
-        Some(filled) if filled == len => Ok(out),
-        _ => Err(RdbError::BadCompression),
+    // With room behind it, so that short pieces are copied at a fixed length.
+    let mut out = vec![0; len + LITERALS_MAX];
+    if expand(input, &mut out) != Some(len) {
+        return Err(RdbError::BadCompression);
     }
+    out.truncate(len);
+    Ok(out)
 }
 
 /// Writes what `input` stands for and returns how much that is; `None` if it is damaged or does not fit.
-fn expand(input: &[u8], out: &mut [u8]) -> Option<usize> {
-    let (mut at, mut to) = (0, 0);
-    while let Some(&control) = input.get(at) {
-        let control = usize::from(control);
-        at += 1;
+fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
+    let mut to = 0;
+    while let [control, rest @ ..] = input {
+        let control = usize::from(*control);
         if control < LITERALS_MAX {
             let len = control + 1;
-            if at + len > input.len() || to + len > out.len() {
-                return None;
+            match rest.first_chunk::<LITERALS_MAX>() {
+                Some(some) => out.get_mut(to..to + LITERALS_MAX)?.copy_from_slice(some),
+                None => out.get_mut(to..to + len)?.copy_from_slice(rest.get(..len)?),
             }
-            copy(out, to, input, at, len);
-            (at, to) = (at + len, to + len);
+            (input, to) = (rest.get(len..)?, to + len);
             continue;
         }
-        let mut len = (control >> 5) + 2;
-        if len == 9 {
-            len += usize::from(*input.get(at)?);
-            at += 1;
-        }
-        let distance = ((control & 0x1f) << 8 | usize::from(*input.get(at)?)) + 1;
-        at += 1;
-        if distance > to || to + len > out.len() {
-            return None;
-        }
-        copy_back(out, to, len, distance);
+        let (len, low);
+        (len, low, input) = match (control >> 5, rest) {
+            (7, [more, low, rest @ ..]) => (9 + usize::from(*more), *low, rest),
+            (len @ ..7, [low, rest @ ..]) => (len + 2, *low, rest),
+            _ => return None,
+        };
+        let from = to.checked_sub(((control & 0x1f) << 8 | usize::from(low)) + 1)?;
+        copy_back(out, from, to, len)?;
         to += len;
     }
     Some(to)
 }
 
-/// Repeats `len` bytes from so far back; those behind them are overwritten later.
-#[inline]
-fn copy_back(out: &mut [u8], to: usize, len: usize, distance: usize) {
-    let from = to - distance;
-    if distance < WORD || to + len.next_multiple_of(WORD) > out.len() {
-        // It may overlap what it makes: a repetition.
-        (0..len).for_each(|index| out[to + index] = out[from + index]);
-        return;
+/// Repeats `len` bytes from further back; those behind them are overwritten later.
+#[inline(always)]
+fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
+    const SHORT: usize = 2 * WORD;
+    if len > SHORT.min(to - from) {
+        return repeat(out, from, to, len);
     }
-    let mut done = 0;
-    while done < len {
-        out.copy_within(from + done..from + done + WORD, to + done);
-        done += WORD;
+    let some: [u8; SHORT] = *out.get(from..from + SHORT)?.first_chunk()?;
+    out.get_mut(to..to + SHORT)?.copy_from_slice(&some);
+    Some(())
+}
+
+/// The same for many bytes, or those that overlap what they make.
+#[inline(never)]
+fn repeat(out: &mut [u8], from: usize, mut to: usize, len: usize) -> Option<()> {
+    let out = out.get_mut(..to + len)?;
+    while to < out.len() {
+        // All between the two places is a whole number of repetitions.
+        let some = (to - from).min(out.len() - to);
+        out.copy_within(from..from + some, to);
+        to += some;
     }
+    Some(())
 }
 
 #[cfg(test)]
