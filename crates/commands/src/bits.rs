@@ -3,6 +3,7 @@
 //! Each function has one body, which is also compiled for processors with wide registers.
 #![allow(unsafe_code)]
 
+use slotward_keyspace::prefetch;
 use slotward_types::widened;
 
 /// What is looked at in one go where only whether something is there counts.
@@ -29,6 +30,22 @@ widened! {
 
 #[inline(always)]
 fn count_plain(bytes: &[u8]) -> usize {
+    const LINE: usize = 64;
+    /// The processor does not look beyond the end of a page by itself.
+    const AHEAD: usize = 4096;
+    let (pieces, rest) = bytes.as_chunks::<{ 2 * PIECE }>();
+    let mut count = count_few(rest);
+    for piece in pieces {
+        for line in piece.as_chunks::<LINE>().0 {
+            prefetch(line.as_ptr().wrapping_add(AHEAD));
+        }
+        count += count_few(piece);
+    }
+    count
+}
+
+#[inline(always)]
+fn count_few(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
     words.sum::<usize>() + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
@@ -88,6 +105,7 @@ mod tests {
             zeros in 0usize..600,
         ) {
             prop_assert_eq!(count(&a), count_plain(&a));
+            prop_assert_eq!(count(&a), a.iter().map(|byte| byte.count_ones() as usize).sum::<usize>());
             let late = [vec![0; zeros], a.clone()].concat();
             prop_assert_eq!(first_other(&late, 0), first_other_plain(&late, 0));
             prop_assert_eq!(first_other(&late, 0), late.iter().position(|byte| *byte != 0));

@@ -214,7 +214,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let set = call.db.set_or_new(&key)?;
     let limits = &call.settings.limits;
-    let added = call.argv.from(2).iter().filter(|member| set.insert(member, limits)).count();
+    let added = set.insert_all(call.argv.from(2).iter(), limits);
     if added == 0 {
         call.db.unchanged();
     } else {

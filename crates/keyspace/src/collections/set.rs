@@ -159,6 +159,26 @@ impl Set {
         self.insert_small(member, limits)
     }
 
+    /// Adds members; gives how many are new. Of many, memory is read for several at once.
+    #[inline]
+    pub fn insert_all<'m>(
+        &mut self,
+        members: impl Iterator<Item = &'m [u8]>,
+        limits: &EncodingLimits,
+    ) -> usize {
+        const TOGETHER: usize = 16;
+        let mut members = members.peekable();
+        let mut added = members.next().map_or(0, |first| usize::from(self.insert(first, limits)));
+        while members.peek().is_some() {
+            let mut some = [&[][..]; TOGETHER];
+            let count =
+                some.iter_mut().zip(&mut members).map(|(place, member)| *place = member).count();
+            self.prefetch(&some[..count]);
+            added += some[..count].iter().filter(|member| self.insert(member, limits)).count();
+        }
+        added
+    }
+
     fn insert_small(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
         match self.body.get_mut() {
             Form::Special(ints) => {

@@ -14,6 +14,9 @@ use crate::table::{Thin, home_of};
 /// Fields that are removed at once from one hash: more of them are left for the next time.
 const FIELDS_AT_ONCE: usize = 256;
 
+/// Keys that are due for which memory is read at once.
+const FETCHED_TOGETHER: usize = 16;
+
 impl<'a> Db<'a> {
     /// When the keys of the slot in this database end, if any does.
     #[inline]
@@ -89,6 +92,10 @@ impl<'a> Db<'a> {
     /// Removes up to so many keys that the index knows to be due.
     fn expire_indexed(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         for removed in 0..budget {
+            // The first has been fetched with those of other slots, and is often the only one.
+            if removed % FETCHED_TOGETHER == 1 {
+                self.prefetch_due(db, slot);
+            }
             let due = self.ends(db, slot).and_then(|ends| ends.first_due(self.now));
             let Some(end) = due else { return removed };
             let found = self.take_ended(db, slot, end);
@@ -99,6 +106,16 @@ impl<'a> Db<'a> {
             }
         }
         budget
+    }
+
+    /// Asks the processor to fetch the next keys that are due.
+    fn prefetch_due(&mut self, db: DbIndex, slot: Slot) {
+        let (Some(ends), Some(table)) = (self.ends(db, slot), self.table_at(db, slot)) else {
+            return;
+        };
+        let hashes = || ends.due(self.now).take(FETCHED_TOGETHER).map(End::hash);
+        hashes().for_each(|hash| table.prefetch_home(hash));
+        hashes().for_each(|hash| table.prefetch_entry(hash));
     }
 
     /// Takes out the entry that an end of the index stands for.

@@ -155,6 +155,11 @@ impl ExpiryIndex {
         self.near.first().filter(|end| now > end.at())
     }
 
+    /// All of them, the first first.
+    pub(crate) fn due(&self, now: UnixMillis) -> impl Iterator<Item = End> {
+        self.near.iter().take_while(move |end| now > end.at())
+    }
+
     /// Forgets an end that is no key's.
     pub(crate) fn forget(&mut self, end: End) {
         self.near.remove(end);

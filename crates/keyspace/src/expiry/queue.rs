@@ -93,6 +93,15 @@ impl Queue {
         }
     }
 
+    /// All, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = End> {
+        let (few, many) = match self {
+            Queue::Few(few) => (Some(few), None),
+            Queue::Many(many) => (None, Some(many)),
+        };
+        few.into_iter().flatten().chain(many.into_iter().flatten()).copied()
+    }
+
     pub(crate) fn last(&self) -> Option<End> {
         match self {
             Queue::Few(few) => few.back().copied(),
@@ -121,6 +130,8 @@ impl Queue {
 
     pub(crate) fn remove(&mut self, end: End) {
         match self {
+            // Most go because their time has come.
+            Queue::Few(few) if few.front() == Some(&end) => _ = few.pop_front(),
             Queue::Few(few) => {
                 if let Ok(at) = few.binary_search(&end) {
                     few.remove(at);
@@ -183,6 +194,7 @@ mod tests {
             }
             forms[usize::from(matches!(queue, Queue::Many(_)))] += 1;
             assert_eq!(queue.len(), model.len());
+            assert!(queue.iter().take(3).eq(model.iter().copied().take(3)));
             assert_eq!(
                 (queue.first(), queue.last()),
                 (model.first().copied(), model.last().copied())

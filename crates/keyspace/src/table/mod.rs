@@ -59,7 +59,7 @@ pub(crate) unsafe trait Thin: Sized {
 
 /// Asks the processor to fetch the cache line at this address, which need not be valid.
 #[inline]
-pub(crate) fn prefetch(address: *const u8) {
+pub fn prefetch(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
