@@ -95,6 +95,24 @@ pub(crate) fn purge_in_background(wanted: bool) {
     }
 }
 
+/// Unused pages go back to the system within a second, unless the allocator's own configuration names a time. With
+/// its ten seconds, what growing tables leave behind adds a twentieth to a node that is being filled. To be called
+/// before other threads allocate: the time holds for the first arena, and for those that are made later.
+#[allow(unsafe_code)]
+pub(crate) fn purge_soon() {
+    const USUAL_MS: isize = 10_000;
+    const SOON_MS: isize = 1000;
+    // SAFETY (twice): the names are nul-terminated controls whose values are a `ssize_t`.
+    if unsafe { raw::read(b"opt.dirty_decay_ms\0") } != Ok(USUAL_MS) {
+        return;
+    }
+    for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
+        if let Err(error) = unsafe { raw::write(name, SOON_MS) } {
+            tracing::debug!(%error, "the allocator keeps unused pages as long as usual");
+        }
+    }
+}
+
 /// Gives unused pages back to the system.
 #[allow(unsafe_code)]
 pub(crate) fn purge() {
