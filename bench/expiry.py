@@ -1,8 +1,8 @@
 """Keys that live for a moment, written as fast as the machine allows: `make bench-expiry`.
 
 Prints how many a second there were, how many had ended and were still there, and how long other clients waited beside
-those writes, with and without an end for the keys. The writes without one go to as many keys as live at a time
-otherwise, at the rate that was reached before.
+those writes, with and without an end for the keys. Writes without one come at the rate that was reached before, and
+in two ways: the same new keys, which stay; and as many keys as live at a time otherwise, which are overwritten.
 
 Options: --rounds N, --seconds N, --live MS (how long a key lives), --rate N (a second, 0 = as fast as possible),
 --hash-tag (all in one slot), --workers N (each gets a connection), --together N (keys of one MSETEX, in one slot),
@@ -26,8 +26,8 @@ from resp import Connection, encode
 PROBES = 2
 PROBES_PER_SECOND = 2000
 AT_ONCE = 1000
-# Names come again when they have long ended.
-NAMES = 2_000_000
+# Names come again when they have long ended, or not at all in a round.
+NAMES = 3_000_000
 
 
 def batches(live_ms, names, tag, together):
@@ -73,7 +73,10 @@ def write(port, seconds, rate, made, live_ms, workers):
 
 def measure(process, chosen, rate, made, live_ms):
     """What `write` says, and the waits of others beside it."""
-    seconds = chosen.seconds
+    seconds, connection = chosen.seconds, Connection(process.port, timeout=120)
+    connection.call("FLUSHALL", "SYNC")
+    for number in range(1000):
+        connection.call("SET", f"probe:{number}", "value")
     waits, connected = multiprocessing.Queue(), multiprocessing.Barrier(PROBES + 1)
     probes = [multiprocessing.Process(
         target=probe, args=(process.port, seed, seconds, PROBES_PER_SECOND / PROBES, connected, waits))
@@ -85,7 +88,7 @@ def measure(process, chosen, rate, made, live_ms):
     found = sorted(wait for _ in probes for wait in waits.get())
     for one in probes:
         one.join()
-    return said, [found[int(len(found) * share)] for share in (0.5, 0.99, 0.999)]
+    return *said, *(found[int(len(found) * share)] for share in (0.5, 0.99, 0.999))
 
 
 def main():
@@ -101,23 +104,23 @@ def main():
     chosen = options.parse_args()
     tag = "{one}" if chosen.hash_tag else ""
     ending = batches(chosen.live, NAMES, tag, chosen.together)
-    print(f"{'':10}{'':14}{'keys/s':>10}{'ended: most':>13}{'mean':>7}{'median ms':>11}{'p99':>8}{'p99.9':>8}")
+    lasting = batches(0, NAMES, tag, chosen.together)
+    print(f"{'':24}{'keys/s':>10}{'ended: most':>13}{'mean':>7}{'median ms':>11}{'p99':>8}{'p99.9':>8}")
     for name, process in cpu.in_turn(chosen.servers, "--io-threads", str(chosen.workers)):
-        connection, rounds = Connection(process.port), []
+        rounds = {"with an end": [], "new, lasting": [], "overwritten": []}
         for _ in range(chosen.rounds):
-            connection.call("FLUSHALL")
-            for number in range(1000):
-                connection.call("SET", f"probe:{number}", "value")
-            (rate, most, mean), waits = measure(process, chosen, chosen.rate, ending, chosen.live)
-            names = max(AT_ONCE, int(rate * chosen.live / 1000) // AT_ONCE * AT_ONCE)
-            (quiet_rate, _, _), quiet = measure(process, chosen, rate, batches(0, names, tag, chosen.together), 0)
-            rounds.append((rate, most, mean, quiet_rate, *waits, *quiet))
-        rate, most, mean, quiet_rate, *both = (statistics.median(column) for column in zip(*rounds, strict=True))
-        waits, quiet = both[:3], both[3:]
-        print(f"{name:10}{'with an end':14}{rate:10.0f}{most:13.1%}{mean:7.1%}{waits[0]:11.2f}{waits[1]:8.2f}"
-              f"{waits[2]:8.2f}")
-        print(f"{name:10}{'without one':14}{quiet_rate:10.0f}{'':20}{quiet[0]:11.2f}{quiet[1]:8.2f}{quiet[2]:8.2f}"
-              f"  p99.9 with an end: {waits[2] / quiet[2]:.2f} of that", flush=True)
+            rounds["with an end"].append(measure(process, chosen, chosen.rate, ending, chosen.live))
+            rate = rounds["with an end"][-1][0]
+            rounds["new, lasting"].append(measure(process, chosen, rate, lasting, 0))
+            living = max(1, int(rate * chosen.live / 1000) // AT_ONCE)
+            rounds["overwritten"].append(measure(process, chosen, rate, lasting[:living], 0))
+        rows = {kind: [statistics.median(column) for column in zip(*found, strict=True)]
+                for kind, found in rounds.items()}
+        for kind, (rate, most, mean, median, p99, p999) in rows.items():
+            has_end = kind == "with an end"
+            ended = f"{most:13.1%}{mean:7.1%}" if has_end else ""
+            beside = "" if has_end else f"  p99.9 with an end: {rows['with an end'][-1] / p999:.2f} of that"
+            print(f"{name:10}{kind:14}{rate:10.0f}{ended:20}{median:11.2f}{p99:8.2f}{p999:8.2f}{beside}", flush=True)
 
 
 if __name__ == "__main__":
