@@ -7,7 +7,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-watching torture fuzz
+.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-search-start bench-watching torture fuzz
 
 help:
 	@echo "make up        build, start 3 sentinels and 6 data nodes, form a cluster"
@@ -35,6 +35,7 @@ help:
 	@echo "make bench-latency  how long clients wait at half load, beside Redis and Valkey"
 	@echo "make bench-stack   JSON, time series and sketches beside Redis Stack; REDIS_STACK=program"
 	@echo "make bench-search  indexes and queries beside Redis Stack; REDIS_STACK=program"
+	@echo "make bench-search-start  how soon a million vectors are indexed after a start; REDIS_STACK=program"
 	@echo "make bench-watching  what scrapes and the console cost, and how soon its first view is there"
 	@echo "make bench-storm   what 10,000 new connections at once do to them"
 	@echo "make conformance  a million random commands to us and to Redis and Valkey: the same replies"
@@ -119,9 +120,9 @@ bench-storm: $(SLOTWARD)-built
 	@scripts/install.sh test
 	BINARY=$(CURDIR)/$(SLOTWARD) .venv/bin/python bench/storm.py $(ARGS)
 
-bench-latency bench-stack bench-search bench-watching: $(SLOTWARD)-built
+bench-latency bench-stack bench-search bench-search-start bench-watching: $(SLOTWARD)-built
 	@scripts/install.sh test
-	BINARY=$(CURDIR)/$(SLOTWARD) .venv/bin/python bench/$(@:bench-%=%).py $(ARGS)
+	BINARY=$(CURDIR)/$(SLOTWARD) .venv/bin/python bench/$(subst -,_,$(@:bench-%=%)).py $(ARGS)
 
 bench-snapshots: $(SLOTWARD)-built
 	@scripts/install.sh test

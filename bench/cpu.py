@@ -106,11 +106,9 @@ def in_turn(names, *options):
 
 
 def cpu_us(pid):
-    """What the scheduler has counted for all threads: exact, unlike the ticks of `stat`."""
-    total_ns = 0
-    for thread in pathlib.Path(f"/proc/{pid}/task").iterdir():
-        total_ns += int((thread / "schedstat").read_text().split()[0])
-    return total_ns / 1000
+    """What the scheduler has counted for all threads, also those that have ended: exact, unlike the ticks of `stat`."""
+    # The number that clock_getcpuclockid(3) gives.
+    return time.clock_gettime_ns(~pid << 3 | 2) / 1000
 
 
 def measure(process, case, requests, keys, where=None):
