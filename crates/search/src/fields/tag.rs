@@ -11,7 +11,7 @@ use crate::store::{Dictionary, DocSet, Pieces};
 const LIST_SEPARATOR: u8 = 0xff;
 
 /// Bytes of a tag that count, in queries too. A pattern takes time for each.
-const TAG_BYTES_MAX: usize = 4096;
+pub(crate) const TAG_BYTES_MAX: usize = 4096;
 
 /// The tags of documents, and the documents of each tag.
 ///
@@ -20,21 +20,14 @@ const TAG_BYTES_MAX: usize = 4096;
 pub(crate) struct TagField {
     cutter: Cutter,
     texts: Dictionary,
-    /// By text.
-    uses: Pieces<Use>,
+    /// By text: the documents that have it as a tag.
+    tagged: Pieces<DocSet>,
+    /// By text: how many documents have it as their value.
+    values: Pieces<u32>,
     /// By document: one more than the number of its value as it was written, 0 for none.
     by_doc: Pieces<u32>,
     doc_sets_bytes: usize,
     trigrams: Option<Trigrams>,
-}
-
-/// What a text is for.
-#[derive(Debug, Default)]
-struct Use {
-    /// How many documents have it as their value.
-    values: u32,
-    /// The documents that have it as a tag.
-    docs: DocSet,
 }
 
 /// How tags are made of what documents have.
@@ -54,7 +47,8 @@ impl TagField {
         TagField {
             cutter: Cutter { separator, case_sensitive, with_empty, lists },
             texts: Dictionary::new(seed),
-            uses: Pieces::default(),
+            tagged: Pieces::default(),
+            values: Pieces::default(),
             by_doc: Pieces::default(),
             doc_sets_bytes: 0,
             trigrams: suffixes.then(Trigrams::default),
@@ -85,7 +79,7 @@ impl TagField {
         let new = value.map_or(0, |value| {
             cutter.each_tag(value, |tag| self.insert(tag, doc));
             let number = self.find_or_add(value);
-            self.uses[number].values += 1;
+            self.values[number] += 1;
             number + 1
         });
         let old_number = std::mem::replace(self.by_doc.entry(doc, || 0), new);
@@ -102,13 +96,13 @@ impl TagField {
                 self.take_tag(number, doc);
             }
         });
-        self.uses[old_number - 1].values -= 1;
+        self.values[old_number - 1] -= 1;
         self.remove_unused(old_number - 1);
     }
 
     /// The documents with a tag, which is written as [`normalize`](TagField::normalize) does.
     pub(crate) fn docs(&self, tag: &[u8]) -> &DocSet {
-        self.texts.find(tag).map_or(&DocSet::Empty, |number| &self.uses[number].docs)
+        self.texts.find(tag).map_or(&DocSet::Empty, |number| &self.tagged[number])
     }
 
     /// All tags in order, with some texts between them that [`is_tag`](TagField::is_tag) tells apart.
@@ -118,7 +112,7 @@ impl TagField {
 
     /// Whether a text of the dictionary is a tag.
     pub(crate) fn is_tag(&self, number: u32) -> bool {
-        !self.uses[number].docs.is_empty()
+        !self.tagged[number].is_empty()
     }
 
     /// A tag as it is compared.
@@ -128,14 +122,15 @@ impl TagField {
 
     fn find_or_add(&mut self, text: &[u8]) -> u32 {
         let (number, _) = self.texts.find_or_add(text, || text.into());
-        self.uses.entry(number, Use::default);
+        self.tagged.entry(number, DocSet::default);
+        self.values.entry(number, || 0);
         number
     }
 
     fn insert(&mut self, tag: &[u8], doc: u32) {
         let number = self.find_or_add(tag);
         if let Some(trigrams) = &mut self.trigrams
-            && self.uses[number].docs.is_empty()
+            && self.tagged[number].is_empty()
         {
             trigrams.insert(number, tag);
         }
@@ -145,7 +140,7 @@ impl TagField {
     fn take_tag(&mut self, number: u32, doc: u32) {
         self.change(number, |docs| docs.remove(doc));
         if let Some(trigrams) = &mut self.trigrams
-            && self.uses[number].docs.is_empty()
+            && self.tagged[number].is_empty()
         {
             trigrams.remove(number, self.texts.text(number));
         }
@@ -153,14 +148,13 @@ impl TagField {
     }
 
     fn remove_unused(&mut self, number: u32) {
-        let Use { values, docs } = &self.uses[number];
-        if *values == 0 && docs.is_empty() {
+        if self.values[number] == 0 && self.tagged[number].is_empty() {
             self.texts.remove(number);
         }
     }
 
     fn change(&mut self, number: u32, change: impl FnOnce(&mut DocSet)) {
-        let docs = &mut self.uses[number].docs;
+        let docs = &mut self.tagged[number];
         self.doc_sets_bytes -= docs.heap_bytes();
         change(docs);
         self.doc_sets_bytes += docs.heap_bytes();
@@ -169,7 +163,8 @@ impl TagField {
     /// Bytes behind it.
     pub(crate) fn heap_bytes(&self) -> usize {
         let trigrams = self.trigrams.as_ref().map_or(0, Trigrams::heap_bytes);
-        let columns = self.uses.heap_bytes() + self.by_doc.heap_bytes();
+        let columns =
+            self.tagged.heap_bytes() + self.values.heap_bytes() + self.by_doc.heap_bytes();
         self.texts.heap_bytes() + columns + self.doc_sets_bytes + trigrams
     }
 }

@@ -47,6 +47,18 @@ fn signs_in_tags_stand_for_themselves() {
 }
 
 #[test]
+fn each_word_of_a_tag_can_be_a_parameter() {
+    for (query, want) in [
+        ("@g:{$a  $k}", "@g:{foo 5}"),
+        ("@g:{$a 5 | x $k*}", "@g:{foo 5 | x 5*}"),
+        ("@g:{US$a $ 1}", r"@g:{US\$a \$ 1}"),
+    ] {
+        assert_eq!(explain(2, query), explain(2, want));
+        assert!(explain(2, query).starts_with("TAG"), "{query}");
+    }
+}
+
+#[test]
 fn a_vector_has_the_length_of_the_field() {
     assert_eq!(
         explain(2, "*=>[KNN 3 @v $a]"),

@@ -7,8 +7,9 @@ use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
-use crate::fields::{Circle, GeoUnit, Range, is_place};
+use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX, is_place};
 use crate::shape::{Relation, Shape, Surface};
+use crate::text::is_separator;
 
 /// What a parameter is called.
 type Name = Box<[u8]>;
@@ -267,15 +268,7 @@ impl<'q> Parser<'q> {
             self.skip_spaces();
             return Ok(starred(unescape_tag(quoted), star_before, star_behind));
         }
-        let (tag, star_behind) = if has_params && self.lexer.peek_byte(0) == Some(b'$') {
-            self.lexer.at += 1;
-            let name = self.lexer.word();
-            let star_behind = self.lexer.peek_byte(0) == Some(b'*');
-            self.lexer.at += usize::from(star_behind);
-            (self.param(name)?.to_vec(), star_behind)
-        } else {
-            self.plain_tag()?
-        };
+        let (tag, star_behind) = self.plain_tag(has_params)?;
         let written = self.lexer.query[start..self.lexer.at].trim_ascii();
         if !written.is_empty() {
             self.note(start, written);
@@ -288,11 +281,24 @@ impl<'q> Parser<'q> {
         Ok(starred(tag, star_before, star_behind))
     }
 
-    /// A tag up to its end, with single spaces, and whether a star follows.
-    fn plain_tag(&mut self) -> Result<(Vec<u8>, bool), SearchError> {
-        let mut tag = Vec::new();
+    /// A tag up to its end, with single spaces, and whether a star follows. Each of its words can be a parameter.
+    fn plain_tag(&mut self, has_params: bool) -> Result<(Vec<u8>, bool), SearchError> {
+        let (mut tag, mut word_begins_at) = (Vec::new(), self.lexer.at);
         while let Some(byte) = self.lexer.peek_byte(0) {
+            let can_be_param = has_params && self.lexer.at == word_begins_at;
             match byte {
+                b'$' if can_be_param
+                    && (tag.is_empty()
+                        || self.lexer.peek_byte(1).is_some_and(|next| !is_separator(next))) =>
+                {
+                    self.lexer.at += 1;
+                    let name = self.lexer.word();
+                    let value = self.param(name)?;
+                    // More does not count, however often a query names a long one.
+                    if tag.len() < TAG_BYTES_MAX {
+                        tag.extend_from_slice(value);
+                    }
+                }
                 b'|' | b'}' => break,
                 b'*' => {
                     self.lexer.at += 1;
@@ -308,6 +314,7 @@ impl<'q> Parser<'q> {
                     if !matches!(self.lexer.peek_byte(0), None | Some(b'|' | b'}')) {
                         tag.push(b' ');
                     }
+                    word_begins_at = self.lexer.at;
                 }
                 _ => {
                     tag.push(byte);
