@@ -122,6 +122,11 @@ impl Read<'_> {
                 Found::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
                     batch.counted += self.count(marks, base);
                 }
+                Found::Rows { batch, .. } if batch.threshold == Threshold::None => {
+                    let first = batch.rows.len();
+                    self.add_all(wanted, &window, batch);
+                    *budget = budget.saturating_sub((batch.rows.len() - first) as u32 / 4);
+                }
                 _ => {
                     let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
                     *budget = budget.saturating_sub(count / 4);
@@ -202,28 +207,55 @@ impl Read<'_> {
 
     /// Adds a row for a document.
     fn add(&self, doc: u32, score: f64, batch: &mut Batch) {
-        let documents = &self.index.documents;
-        batch.rows.push((documents.locator(doc), score));
-        for column in self.columns {
-            batch.values.push(match column {
-                Column::Field(field) => self.index.value(*field, doc, true),
-                Column::Written(field) => self.index.value(*field, doc, false),
-                Column::Score => Value::Number(score),
-                Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
-                    Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
+        batch.rows.push((self.index.documents.locator(doc), score));
+        batch.values.extend(self.columns.iter().map(|column| self.value(column, doc, score)));
+    }
+
+    /// Adds rows for documents of a window. Each column is filled in a loop of its own.
+    fn add_all(&self, wanted: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
+        let mut docs = Vec::with_capacity(WINDOW as usize);
+        wanted.for_each(|doc| docs.push(doc));
+        let row = |doc: &u32| (self.index.documents.locator(*doc), window.score(*doc));
+        batch.rows.extend(docs.iter().map(row));
+        let (first, width) = (batch.values.len(), self.columns.len());
+        batch.values.resize_with(first + docs.len() * width, || Value::Null);
+        for (at, column) in self.columns.iter().enumerate() {
+            let rows = batch.values[first..].chunks_exact_mut(width);
+            let places = rows.map(|row| &mut row[at]).zip(docs.iter().copied());
+            match self.index.as_kept(column) {
+                Some(Columns::Numeric(numbers)) => places.for_each(|(place, doc)| {
+                    *place = numbers.get(doc).map_or(Value::Null, Value::Number);
                 }),
-                Column::Distance(None) => distance(self.nearest, doc),
-                Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
-                    Some(Prepared::Near(near)) => distance(Some(near), doc),
-                    _ => Value::Null,
-                },
-                Column::Terms => {
-                    let mut terms = Vec::new();
-                    self.cursor.terms(doc, &mut terms);
-                    if terms.is_empty() { Value::Null } else { Value::List(terms.into()) }
-                }
-                Column::Load => Value::Null,
-            });
+                Some(Columns::Tag(tags)) => places.for_each(|(place, doc)| {
+                    *place = tags.get(doc).cloned().map_or(Value::Null, Value::Text);
+                }),
+                _ => places
+                    .for_each(|(place, doc)| *place = self.value(column, doc, window.score(doc))),
+            }
+        }
+    }
+
+    /// What a document has in a column.
+    fn value(&self, column: &Column, doc: u32, score: f64) -> Value {
+        let documents = &self.index.documents;
+        match column {
+            Column::Field(field) => self.index.value(*field, doc, true),
+            Column::Written(field) => self.index.value(*field, doc, false),
+            Column::Score => Value::Number(score),
+            Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
+                Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
+            }),
+            Column::Distance(None) => distance(self.nearest, doc),
+            Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
+                Some(Prepared::Near(near)) => distance(Some(near), doc),
+                _ => Value::Null,
+            },
+            Column::Terms => {
+                let mut terms = Vec::new();
+                self.cursor.terms(doc, &mut terms);
+                if terms.is_empty() { Value::Null } else { Value::List(terms.into()) }
+            }
+            Column::Load => Value::Null,
         }
     }
 }
@@ -262,10 +294,24 @@ impl Index {
         1.0 / (1.0 + f64::from(different.sum::<u32>()))
     }
 
+    /// Where a column's values lie, if they are shown as they are kept.
+    fn as_kept(&self, column: &Column) -> Option<&Columns> {
+        let (Column::Field(field) | Column::Written(field)) = *column else { return None };
+        let columns = &self.fields[field].columns;
+        let is_lowered = matches!(column, Column::Field(_)) && self.lowers(field);
+        let is_text_kept = !is_lowered && self.definition.key_type == KeyType::Hash;
+        (is_text_kept || matches!(columns, Columns::Numeric(_))).then_some(columns)
+    }
+
+    /// Whether texts of a field are sorted in lower case.
+    fn lowers(&self, field: usize) -> bool {
+        let definition = &self.definition.fields[field];
+        definition.sortable && !definition.unnormalized
+    }
+
     /// A document's value: as it is sorted, or as it was written.
     fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
-        let definition = &self.definition.fields[field];
-        let lower = is_sorted && definition.sortable && !definition.unnormalized;
+        let lower = is_sorted && self.lowers(field);
         let text = match &self.fields[field].columns {
             Columns::Numeric(numbers) => {
                 return numbers.get(doc).map_or(Value::Null, Value::Number);

@@ -8,6 +8,7 @@
 //! ```
 //! All are numbers of 7 bits a byte. Positions count from the one before.
 
+use std::hint::select_unpredictable;
 use std::ops::Range;
 
 use roaring::RoaringBitmap;
@@ -249,18 +250,22 @@ impl<'i> Reader<'i> {
     #[inline]
     pub(crate) fn each(&mut self, docs: Range<u32>, mut each: impl FnMut(&Posting)) {
         self.seek(docs.start);
-        while let Some(mut entry) = self.current {
-            let (mut rest, first) = (self.rest, self.first);
-            loop {
-                if entry.posting.doc >= docs.end {
-                    (self.current, self.rest) = (Some(entry), rest);
+        while let (Some(entry), Some(first)) = (self.current, self.first) {
+            if entry.posting.doc >= docs.end {
+                return;
+            }
+            each(&entry.posting);
+            let (mut rest, mut last) = (self.rest, entry.posting.doc);
+            while !rest.is_empty() {
+                let mut before = rest;
+                let posting = read_posting(&mut rest, last, first);
+                if posting.doc >= docs.end {
+                    self.current = Some(read_entry(&mut before, last, Some(first)));
+                    self.rest = before;
                     return;
                 }
-                each(&entry.posting);
-                if rest.is_empty() {
-                    break;
-                }
-                entry = read_entry(&mut rest, entry.posting.doc, first);
+                each(&posting);
+                last = posting.doc;
             }
             self.blocks = &self.blocks[1..];
             self.open();
@@ -297,6 +302,28 @@ fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> En
     let (positions, rest) = input.split_at(bytes);
     *input = rest;
     Entry { posting, positions }
+}
+
+/// The same as [`read_entry`] without positions. Where each number is one byte, as for frequent words, there is no
+/// branch by the flags: nobody can guess them.
+#[inline(always)]
+fn read_posting(input: &mut &[u8], last: u32, first: Posting) -> Posting {
+    if let Some(&[head, frequency, fields, behind]) = input.first_chunk() {
+        let is_same = u64::from(head) & SAME_SHAPE != 0;
+        let next = select_unpredictable(is_same, frequency, behind);
+        // The lowest bit of the fields says that more follow.
+        let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
+        if (head | shape | next) < 0x80 {
+            let positions = select_unpredictable(u64::from(head) & ONE_POSITION != 0, 0, next);
+            *input = &input[select_unpredictable(is_same, 2, 4) + usize::from(positions)..];
+            return Posting {
+                doc: last + u32::from(head >> 2),
+                frequency: select_unpredictable(is_same, first.frequency, frequency.into()),
+                fields: select_unpredictable(is_same, first.fields, (fields >> 1).into()),
+            };
+        }
+    }
+    read_entry(input, last, Some(first)).posting
 }
 
 fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entry<'_>) {
@@ -410,6 +437,26 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn ranges_of_documents_have_the_same_postings(
+            docs in prop::collection::vec((1u32..40, 0usize..8, 0u32..4, 0u32..150), 1..400),
+            width in 1u32..700,
+        ) {
+            let shapes = [(1, 1), (1, 1), (1, 1), (2, 1), (1, 63), (1, 64), (200, 2), (3, 1 << 70)];
+            let (mut postings, mut doc) = (Postings::default(), 0);
+            for (step, shape, count, gap) in docs {
+                doc += step;
+                let (frequency, fields) = shapes[shape];
+                let positions: Vec<u32> = (1..=count).map(|n| n * gap).collect();
+                postings.insert(Posting { doc, frequency, fields }, &positions);
+            }
+            let (mut reader, mut found) = (postings.reader(), Vec::new());
+            for first in (0..=doc).step_by(width as usize) {
+                reader.each(first..first + width, |posting| found.push(*posting));
+            }
+            prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting)));
+        }
+
         #[test]
         fn what_was_written_is_read(
             docs in prop::collection::vec((0u32..5000, 1u32..4, any::<u128>(), 0usize..4), 1..600),

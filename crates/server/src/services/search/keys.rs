@@ -7,8 +7,14 @@ use hashbrown::HashTable;
 use slotward_search::{DocNumber, Locator};
 use slotward_types::slot_of;
 
-/// A locator has the key's slot as its partition, then a generation, then 32 bits of its place.
-const GENERATIONS: u32 = 1 << (Locator::PARTITION_SHIFT - 32);
+/// Tells the keys of a place apart: a query that rests may come back with the locator of one that is gone.
+type Generation = u16;
+
+// A locator has the key's slot as its partition, then a generation, then 32 bits of its place.
+const _: () = assert!(32 + Generation::BITS <= Locator::PARTITION_SHIFT);
+
+/// Keys of up to this length need no memory of their own.
+const SHORT_BYTES: usize = 16;
 /// In place of a document's number. No index has so many.
 const NO_NUMBER: u32 = u32::MAX;
 
@@ -20,16 +26,39 @@ pub(super) struct Keys {
     hasher: FixedState,
 }
 
-struct Entry {
-    key: Box<[u8]>,
-    number: u32,
-    /// Tells its keys apart: a query that rests may come back with the locator of one that is gone.
-    generation: u32,
+/// A key, and what is known of it. Both forms are equally large.
+enum Entry {
+    Short { number: u32, generation: Generation, len: u8, key: [u8; SHORT_BYTES] },
+    Long { number: u32, generation: Generation, key: Box<[u8]> },
 }
 
+const _: () = assert!(size_of::<Entry>() == 24);
+
 impl Entry {
+    fn new(text: &[u8], generation: Generation) -> Entry {
+        let mut key = [0; SHORT_BYTES];
+        let Some(place) = key.get_mut(..text.len()) else {
+            return Entry::Long { number: NO_NUMBER, generation, key: text.into() };
+        };
+        place.copy_from_slice(text);
+        Entry::Short { number: NO_NUMBER, generation, len: text.len() as u8, key }
+    }
+
+    fn key(&self) -> &[u8] {
+        match self {
+            Entry::Short { len, key, .. } => &key[..usize::from(*len)],
+            Entry::Long { key, .. } => key,
+        }
+    }
+
     fn number(&self) -> Option<DocNumber> {
-        (self.number != NO_NUMBER).then_some(DocNumber(self.number))
+        let (Entry::Short { number, .. } | Entry::Long { number, .. }) = self;
+        (*number != NO_NUMBER).then_some(DocNumber(*number))
+    }
+
+    fn generation(&self) -> Generation {
+        let (Entry::Short { generation, .. } | Entry::Long { generation, .. }) = self;
+        *generation
     }
 }
 
@@ -44,7 +73,7 @@ impl Keys {
     }
 
     fn find(&self, key: &[u8]) -> Option<u32> {
-        let is_it = |place: &u32| *self.entries[*place as usize].key == *key;
+        let is_it = |place: &u32| self.entries[*place as usize].key() == key;
         self.by_key.find(self.hasher.hash_one(key), is_it).copied()
     }
 
@@ -60,36 +89,39 @@ impl Keys {
                 if self.entries.len() == self.entries.capacity() {
                     self.entries.reserve_exact(self.entries.len() / 8 + 4);
                 }
-                self.entries.push(Entry { key: Box::default(), number: NO_NUMBER, generation: 0 });
+                self.entries.push(Entry::new(b"", 0));
                 u32::try_from(self.entries.len() - 1).expect("documents have numbers of 32 bits")
             });
-            self.entries[place as usize].key = key.into();
+            let entry = &mut self.entries[place as usize];
+            *entry = Entry::new(key, entry.generation());
             let Keys { by_key, entries, hasher, .. } = self;
             by_key.insert_unique(hasher.hash_one(key), place, |other| {
-                hasher.hash_one(&*entries[*other as usize].key)
+                hasher.hash_one(entries[*other as usize].key())
             });
             place
         });
-        let generation = self.entries[place as usize].generation;
+        let generation = self.entries[place as usize].generation();
         let slot = (slot_of(key).index() as u64) << Locator::PARTITION_SHIFT;
         Locator(slot | u64::from(generation) << 32 | u64::from(place))
     }
 
     /// The document at this place has this number.
-    pub(super) fn set_number(&mut self, Locator(locator): Locator, number: DocNumber) {
-        self.entries[locator as u32 as usize].number = number.0;
+    pub(super) fn set_number(&mut self, Locator(locator): Locator, new: DocNumber) {
+        let (Entry::Short { number, .. } | Entry::Long { number, .. }) =
+            &mut self.entries[locator as u32 as usize];
+        *number = new.0;
     }
 
     /// Forgets a key; gives the number of its document.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocNumber> {
         let Keys { by_key, entries, free, hasher } = self;
-        let is_it = |place: &u32| *entries[*place as usize].key == *key;
+        let is_it = |place: &u32| entries[*place as usize].key() == key;
         let (place, _) = by_key.find_entry(hasher.hash_one(key), is_it).ok()?.remove();
         let entry = &mut entries[place as usize];
         let number = entry.number();
-        *entry = Entry { key: Box::default(), number: NO_NUMBER, generation: entry.generation + 1 };
+        *entry = Entry::new(b"", entry.generation() + 1);
         // A place whose generations are used up stays empty.
-        if entry.generation < GENERATIONS {
+        if entry.generation() < Generation::MAX {
             free.push(place);
         }
         number
@@ -98,17 +130,17 @@ impl Keys {
     /// The key of a document. `None` if it is gone.
     pub(super) fn key(&self, Locator(locator): Locator) -> Option<&[u8]> {
         let entry = &self.entries[locator as u32 as usize];
-        (entry.generation == (locator >> 32) as u32 % GENERATIONS).then_some(&*entry.key)
+        (entry.generation() == (locator >> 32) as Generation).then(|| entry.key())
     }
 
     /// All keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.by_key.iter().map(|place| &*self.entries[*place as usize].key)
+        self.by_key.iter().map(|place| self.entries[*place as usize].key())
     }
 
     /// Bytes that they take.
     pub(super) fn heap_bytes(&self) -> usize {
-        let keys: usize = self.iter().map(<[u8]>::len).sum();
+        let keys: usize = self.iter().map(<[u8]>::len).filter(|len| *len > SHORT_BYTES).sum();
         keys + self.entries.capacity() * size_of::<Entry>() + self.by_key.allocation_size()
     }
 }
@@ -132,5 +164,19 @@ mod tests {
         assert_eq!(new.0 as u32, places[7].0 as u32, "the place is used again");
         assert_eq!((keys.key(places[7]), keys.key(new)), (None, Some(&b"new"[..])));
         assert_eq!((keys.number(b"new"), keys.iter().count()), (None, 100));
+    }
+
+    #[test]
+    fn keys_of_any_length_outlast_the_generations_of_a_place() {
+        let mut keys = Keys::new(3);
+        let first = keys.add(b"first");
+        keys.remove(b"first");
+        for round in 0..70_000 {
+            let key = vec![b'k'; round % 40];
+            let locator = keys.add(&key);
+            assert_eq!((keys.key(locator), keys.key(first)), (Some(&key[..]), None));
+            keys.remove(&key);
+        }
+        assert_eq!(keys.entries.len(), 2);
     }
 }
