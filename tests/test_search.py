@@ -605,3 +605,37 @@ def test_less_common_ways_to_ask(node: Process, query: str) -> None:
     node.call("HSET", "book:1", "title", r"red\-sea", "tag", "ab:c", "price", "-3")
     node.call("HSET", "book:2", "title", "red sea", "tag", "abc", "price", "-4")
     assert found(node, query, "PARAMS", "4", "three", "3", "escaped", r"red\-sea", "DIALECT", "2") == ["book:1"]
+
+
+def test_a_document_that_does_not_fit_counts_once_while_its_index_is_built(node):
+    pipe = node.client().pipeline(transaction=False)
+    for number in range(5000):
+        pipe.hset(f"book:{number}", "price", number)
+    pipe.execute_command("FT.CREATE", "books", "PREFIX", "1", "book:", *SCHEMA)
+    for number in range(300):
+        pipe.hset(f"book:unfit:{number}", "price", "much")
+    pipe.execute()
+    index = node.client().ft("books")
+    eventually(lambda: int(index.info()["indexing"]) == 0, "the index")
+    info = index.info()
+    assert (int(info["num_docs"]), int(info["hash_indexing_failures"])) == (5000, 300)
+
+
+def test_many_vectors_are_linked_while_others_change(node):
+    numbers = random.Random(5)
+    shape = ["6", "TYPE", "FLOAT32", "DIM", "4", "DISTANCE_METRIC", "L2"]
+    def vector():
+        return struct.pack("4f", *(numbers.random() for _ in range(4)))
+    pipe = node.client().pipeline(transaction=False)
+    for number in range(3000):
+        pipe.hset(f"v:{number}", "v", vector())
+    pipe.execute_command("FT.CREATE", "graph", "SCHEMA", "v", "VECTOR", "HNSW", *shape)
+    pipe.execute_command("FT.CREATE", "flat", "SCHEMA", "v", "VECTOR", "FLAT", *shape)
+    pipe.execute()
+    client = node.client()
+    for number in range(300):
+        client.delete(f"v:{numbers.randrange(3000)}")
+        client.hset(f"v:{number}", "v", vector())
+        query = ["*=>[KNN 5 @v $q]", "PARAMS", "2", "q", vector(), "DIALECT", "2"]
+        if number % 10 == 0 and int(client.ft("flat").info()["indexing"]) == 0:
+            assert len(set(found(node, *query, index="graph")) & set(found(node, *query, index="flat"))) >= 4

@@ -54,7 +54,7 @@ pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Marker, Summary, Tags};
 pub use fields::GeoUnit;
 pub use hits::Hits;
-pub use index::{Failures, Index, Sizes};
+pub use index::{Failures, Index, NewVector, Sizes, VectorPlace};
 pub use plan::Scorer;
 pub use query::{Dialect, PatternLimits, Query, QueryOptions};
 pub use request::{

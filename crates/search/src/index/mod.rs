@@ -2,6 +2,7 @@
 
 mod content;
 mod filter;
+mod linking;
 mod sizes;
 
 use std::hash::{BuildHasher, Hasher};
@@ -19,6 +20,7 @@ use crate::text::{Analysis, SweepPlace, TextIndex};
 use crate::vector::VectorField;
 use content::{Content, read};
 pub(crate) use filter::Filter;
+pub use linking::{NewVector, VectorPlace};
 pub use sizes::Sizes;
 
 /// Documents that are gone and still in postings before a sweep begins, beside an eighth of the others.

@@ -45,6 +45,29 @@ pub(super) struct Graph {
     seed: u64,
 }
 
+/// Where a new row belongs.
+#[derive(Debug)]
+pub(crate) struct Place {
+    pub(super) row: u32,
+    /// The lowest layer first.
+    layers: Vec<Neighbours>,
+}
+
+/// The rows of one layer that are near a new one.
+#[derive(Debug)]
+struct Neighbours {
+    found: Vec<Near>,
+    /// Those of them that it is to be linked with.
+    chosen: Vec<Near>,
+}
+
+impl Place {
+    /// The rows that were found, with their distances from the new one.
+    pub(super) fn nears(&self) -> impl Iterator<Item = &Near> {
+        self.layers.iter().flat_map(|neighbours| &neighbours.found)
+    }
+}
+
 /// Which rows a search has seen.
 struct Visited(Vec<u64>);
 
@@ -215,9 +238,43 @@ impl Graph {
 
     // --- growing
 
-    /// Takes up a row that was added last, or that comes back under its number, and links it.
-    pub(super) fn insert(&mut self, row: u32, space: &(impl Space + ?Sized), candidates: usize) {
-        let level = self.new_level(row);
+    /// Looks for the neighbours of a row that is not in the graph. That is most of the work, and changes nothing.
+    pub(super) fn place(
+        &self,
+        row: u32,
+        space: &(impl Space + ?Sized),
+        candidates: usize,
+    ) -> Place {
+        let mut place = Place { row, layers: Vec::new() };
+        let Some(entry) = self.entry else { return place };
+        let layers = self.layers_with_others(row);
+        let target = space.target_at(row);
+        let first = [self.descend(&*target, entry, layers - 1)];
+        for layer in (0..layers).rev() {
+            let starts = place.layers.last().map_or(&first[..], |above| &above.found);
+            let mut looks = usize::MAX;
+            let found =
+                self.search_layer(&*target, layer, starts, candidates, &mut looks, |_| true);
+            place.layers.push(Neighbours { chosen: choose(space, &found, self.links_max), found });
+        }
+        place.layers.reverse();
+        place
+    }
+
+    /// In how many layers a new row meets others.
+    fn layers_with_others(&self, row: u32) -> usize {
+        self.entry.map_or(0, |entry| self.new_level(row).min(self.level(entry)) + 1)
+    }
+
+    /// Whether a place that was found earlier still has neighbours in each layer that needs them.
+    pub(super) fn fits(&self, place: &Place) -> bool {
+        place.layers.len() == self.layers_with_others(place.row)
+    }
+
+    /// Takes up a row that is new, or that comes back under its number, and links it. Its place fits, and the rows
+    /// there are in the graph.
+    pub(super) fn insert(&mut self, place: &Place, space: &(impl Space + ?Sized)) {
+        let (row, level) = (place.row, self.new_level(place.row));
         let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
         self.upper_bytes += size_of_val(&*lists);
         while self.upper.len() <= row as usize {
@@ -225,28 +282,17 @@ impl Graph {
             self.base.push(&vec![0; 2 * self.links_max + 1]);
         }
         self.upper[row as usize] = lists;
-        let Some(entry) = self.entry else {
-            self.entry = Some(row);
-            return;
-        };
-        let top = level.min(self.level(entry));
-        let target = space.target_at(row);
-        let mut starts = vec![self.descend(&*target, entry, top)];
-        for layer in (0..=top).rev() {
-            let mut looks = usize::MAX;
-            let found =
-                self.search_layer(&*target, layer, &starts, candidates, &mut looks, |_| true);
-            for near in choose(space, &found, self.links_max) {
+        for (layer, neighbours) in place.layers.iter().enumerate() {
+            for &near in &neighbours.chosen {
                 if self.has_room(near.row, layer) || self.make_room(space, near, row, layer) {
                     self.link(row, near.row, layer);
                 }
             }
             if self.links(row, layer).is_empty() {
-                self.force_link(row, &found, layer);
+                self.force_link(row, &neighbours.found, layer);
             }
-            starts = found;
         }
-        if level > self.level(entry) {
+        if self.entry.is_none_or(|entry| level > self.level(entry)) {
             self.entry = Some(row);
         }
     }

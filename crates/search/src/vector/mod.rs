@@ -1,7 +1,8 @@
 //! `VECTOR` fields.
 //!
 //! A new vector is only noted. Whoever has time links it into the graph with [`VectorField::link`]; until
-//! then a search looks at it one by one. So writers do not wait, and nothing is missing.
+//! then a search looks at it one by one. So writers do not wait, and nothing is missing. Many are linked side by
+//! side: [`VectorField::place`] only reads, and [`VectorField::link_at`] is short.
 //!
 //! A JSON document can have several vectors. It is as far away as the nearest of them.
 
@@ -17,7 +18,7 @@ pub(crate) use search::{Accepted, VectorSearch, Wanted};
 
 use crate::definition::{HnswOptions, VectorAlgorithm, VectorOptions};
 use crate::store::vec_bytes;
-use graph::Graph;
+use graph::{Graph, Place};
 use space::Vectors;
 
 /// In place of a document, for a row without one.
@@ -61,6 +62,15 @@ pub(crate) struct VectorField {
     graph: Option<Graph>,
     /// Rows that are not in the graph yet.
     unlinked: BTreeSet<u32>,
+    /// How many rows were ever removed.
+    removals: u64,
+}
+
+/// Where a new vector belongs in the graph, as that was at some time.
+#[derive(Debug)]
+pub(crate) struct Placed {
+    place: Place,
+    removals: u64,
 }
 
 impl VectorField {
@@ -78,6 +88,7 @@ impl VectorField {
             free: Vec::new(),
             graph,
             unlinked: BTreeSet::new(),
+            removals: 0,
         }
     }
 
@@ -154,6 +165,7 @@ impl VectorField {
     fn remove(&mut self, row: u32) {
         self.docs[row as usize] = NONE;
         self.free.push(row);
+        self.removals += 1;
         let Some(graph) = &mut self.graph else { return };
         if self.unlinked.remove(&row) {
             return;
@@ -171,14 +183,41 @@ impl VectorField {
         self.unlinked.len()
     }
 
+    /// Their rows.
+    pub(crate) fn unlinked_rows(&self) -> impl Iterator<Item = u32> {
+        self.unlinked.iter().copied()
+    }
+
     /// Takes one new vector into the graph. Says whether there was one.
     pub(crate) fn link(&mut self) -> bool {
-        let VectorAlgorithm::Hnsw(hnsw) = &self.options.algorithm else { return false };
-        let (Some(graph), Some(row)) = (&mut self.graph, self.unlinked.pop_first()) else {
+        let placed = self.unlinked.first().and_then(|row| self.place(*row));
+        placed.is_some_and(|placed| self.link_at(&placed))
+    }
+
+    /// Finds where the vector of a row belongs, if it waits to be linked.
+    pub(crate) fn place(&self, row: u32) -> Option<Placed> {
+        let (hnsw, graph) = self.hnsw().filter(|_| self.unlinked.contains(&row))?;
+        let place = graph.place(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
+        Some(Placed { place, removals: self.removals })
+    }
+
+    /// Takes a vector into the graph, unless too much has changed since its place was found. Says whether it did.
+    pub(crate) fn link_at(&mut self, Placed { place, removals }: &Placed) -> bool {
+        let is_as_found = |near: &Near| {
+            self.docs[near.row as usize] != NONE
+                && !self.unlinked.contains(&near.row)
+                && self.vectors.between(place.row, near.row) == near.distance
+        };
+        // A row that was removed may be gone, or have another vector.
+        let holds = *removals == self.removals || place.nears().all(is_as_found);
+        let Some(graph) = self.graph.as_mut().filter(|graph| holds && graph.fits(place)) else {
             return false;
         };
-        graph.insert(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
-        true
+        let waits = self.unlinked.remove(&place.row);
+        if waits {
+            graph.insert(place, &*self.vectors);
+        }
+        waits
     }
 
     fn hnsw(&self) -> Option<(&HnswOptions, &Graph)> {

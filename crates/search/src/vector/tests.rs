@@ -152,3 +152,33 @@ fn distances_are_redis_s() {
         assert!((found[0].1 - want).abs() < 1e-6, "{metric:?}: {found:?}");
     }
 }
+
+#[test]
+fn vectors_that_are_placed_side_by_side_are_found() {
+    let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
+    for doc in 0..1500 {
+        flat.set(doc, Some(&vector(doc)));
+        graph.set(doc, Some(&vector(doc)));
+    }
+    let (mut refused, mut round) = (0, 0);
+    while graph.unlinked() > 0 {
+        let places: Vec<_> =
+            graph.unlinked_rows().take(16).filter_map(|row| graph.place(row)).collect();
+        // Meanwhile a document goes, or gets another vector.
+        round += 1;
+        if round % 4 == 0 && round < 80 {
+            let new = (round % 8 == 0).then(|| vector(round + 50_000));
+            flat.set(round, new.as_deref());
+            graph.set(round, new.as_deref());
+        }
+        refused += places.iter().filter(|placed| !graph.link_at(placed)).count();
+        assert!(!graph.link_at(&places[0]), "nothing is linked twice");
+    }
+    assert!((15..400).contains(&refused), "{refused}");
+    let wanted = Wanted::Nearest { count: 20, candidates: None };
+    let (want, found) =
+        (search(&flat, wanted, Accepted::All, 100), search(&graph, wanted, Accepted::All, 100));
+    assert!(found.iter().filter(|near| want.contains(near)).count() >= 18);
+    // Links go both ways, or this would fail.
+    (0..1500).for_each(|doc| graph.set(doc, None));
+}

@@ -4,6 +4,7 @@
 //! see what was written before them. Only one does it at a time. He only *tries* slots, so nobody who holds
 //! a slot waits for him in vain. For a slot that is taken one waits with empty hands.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use slotward_types::{Slot, UnixMillis};
 use super::Search;
 use super::copied::Copied;
 use super::index::SearchIndex;
+use super::linking::link_many;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::{Courtesy, stand_back};
@@ -73,12 +75,25 @@ impl Search {
                     }
                 },
             };
-            put(&key, copies);
+            self.put(&key, copies);
             if begun.elapsed() > STRETCH {
                 return Fed::More;
             }
         }
         Fed::Done
+    }
+
+    /// Indexes have these documents for a key that was written.
+    fn put(&self, key: &[u8], copies: Copies) {
+        for (index, document) in copies {
+            index.change(|content| {
+                if content.put(key, document.as_ref()) {
+                    content.unfit.remove(key);
+                } else if self.is_scanning(&index) {
+                    content.unfit.insert(key.into());
+                }
+            });
+        }
     }
 
     /// Copies what indexes want of the key. Its slot is held.
@@ -120,7 +135,11 @@ impl Search {
                 },
             };
             for (index, document) in copies {
-                put(&document.key.clone(), vec![(index, Some(document))]);
+                index.change(|content| {
+                    if !content.unfit.contains(&document.key) {
+                        content.put(&document.key, Some(&document));
+                    }
+                });
             }
             if scan.cursor == 0 {
                 self.scanned.fetch_add(1, Ordering::Relaxed);
@@ -144,7 +163,10 @@ impl Search {
         let (catalog, position) = (self.catalog.read(), self.scanned.load(Ordering::Relaxed));
         let mut copies = Vec::new();
         scan.cursor = view.scan_slot(slot, scan.cursor, &mut |entry| {
-            if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_)) {
+            // What waits in the inbox comes from there.
+            if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_))
+                || self.inbox.has(entry.key)
+            {
                 return;
             }
             for index in catalog.covering(entry.key) {
@@ -164,6 +186,10 @@ impl Search {
         let begun = Instant::now();
         let mut has_more = false;
         for index in indexes {
+            if !self.is_scanning(&index) && index.look(|content| content.unfit.capacity() > 0) {
+                index.content.write().unfit = HashSet::new();
+            }
+            has_more |= link_many(&index, || self.has_documents_waiting());
             // Readers have it to themselves in between.
             while index.content.write().index.work(STEPS) {
                 if begun.elapsed() > STRETCH {
@@ -175,21 +201,17 @@ impl Search {
         has_more
     }
 
+    /// Whether so much waits to be indexed that it goes before what can be put off.
+    fn has_documents_waiting(&self) -> bool {
+        self.inbox.len() >= KEYS_TO_WAKE
+            || self.scanned.load(Ordering::Relaxed) < self.scan_until.load(Ordering::Relaxed)
+    }
+
     /// Somebody has changed this key. Its slot is held.
     pub(super) fn note(&self, key: &[u8]) {
         if self.catalog.read().covers(key) && self.inbox.add(key) == KEYS_TO_WAKE {
             self.bell.ring();
         }
-    }
-}
-
-/// Indexes have these documents for the key now.
-fn put(key: &[u8], copies: Copies) {
-    for (index, document) in copies {
-        let begun = Instant::now();
-        index.content.write().put(key, document.as_ref());
-        let micros = begun.elapsed().as_micros() as u64;
-        index.indexing_micros.fetch_add(micros, Ordering::Relaxed);
     }
 }
 

@@ -52,6 +52,11 @@ impl Inbox {
         self.end() - (queue.keys.len() as u64) < end
     }
 
+    /// Whether a key waits.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.queue.lock().known.contains(key)
+    }
+
     /// The first key.
     pub(super) fn take(&self) -> Option<Arc<[u8]>> {
         let mut queue = self.queue.lock();
@@ -75,8 +80,7 @@ impl Inbox {
     }
 
     /// How many keys wait.
-    #[cfg(test)]
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.queue.lock().keys.len()
     }
 

@@ -1,7 +1,9 @@
 //! One index with the documents that it has.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
 use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError};
@@ -42,6 +44,8 @@ pub(crate) struct Content {
     /// The index.
     pub(crate) index: Index,
     pub(super) keys: Keys,
+    /// Keys that were written while the scan runs, with documents that do not fit. The scan would count them again.
+    pub(super) unfit: HashSet<Box<[u8]>>,
 }
 
 impl SearchIndex {
@@ -53,6 +57,7 @@ impl SearchIndex {
             content: RwLock::new(Content {
                 index: Index::new(definition, seed),
                 keys: Keys::new(seed),
+                unfit: HashSet::new(),
             }),
             complete_at: AtomicU64::new(0),
             uses: AtomicU64::new(0),
@@ -67,6 +72,13 @@ impl SearchIndex {
     /// Looks at the index and its documents. To be left soon: those who index wait for it.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Content) -> R) -> R {
         look(&self.content.read())
+    }
+
+    /// Changes its documents, and counts the time.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Content)) {
+        let begun = Instant::now();
+        change(&mut self.content.write());
+        self.indexing_micros.fetch_add(begun.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
     /// What it is about.
@@ -119,20 +131,22 @@ impl SearchIndex {
 }
 
 impl Content {
-    /// A key has this document now, or none.
-    pub(super) fn put(&mut self, key: &[u8], document: Option<&Copied>) {
+    /// A key has this document now, or none. False if it does not fit.
+    pub(super) fn put(&mut self, key: &[u8], document: Option<&Copied>) -> bool {
         let Some(document) = document.filter(|document| self.index.wants(*document)) else {
             if let Some(number) = self.keys.remove(key) {
                 self.index.remove(number);
             }
-            return;
+            return true;
         };
         let (known, locator) = (self.keys.number(key), self.keys.add(key));
-        match self.index.put(known, locator, document) {
-            Ok(number) => self.keys.set_number(locator, number),
+        let Ok(number) = self.index.put(known, locator, document) else {
             // The index has noted why.
-            Err(_) => drop(self.keys.remove(key)),
-        }
+            self.keys.remove(key);
+            return false;
+        };
+        self.keys.set_number(locator, number);
+        true
     }
 
     /// The key of a document that a query has found. `None` if it is gone.

@@ -17,6 +17,7 @@ pub(crate) mod feed;
 mod inbox;
 pub(crate) mod index;
 mod keys;
+mod linking;
 mod shown;
 pub(crate) mod stored;
 
