@@ -66,7 +66,7 @@ impl Compressor {
         // Apart from `self`, so that the table's place and size stay in registers.
         let seen = &mut self.seen[..];
         let mask = seen.len() - 1;
-        let (mut at, mut literals_from, mut to) = (0, 0, 0);
+        let (mut at, mut literals_from, mut to, mut last_len) = (0, 0, 0, 0);
         // The last few bytes begin no copy: then all others can be read a word at a time.
         while let Some(here) = word_at(input, at) {
             let hash = (here as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
@@ -85,6 +85,10 @@ impl Compressor {
             };
             to = put_copy(out, to, len, distance);
             at += len;
+            if len == last_len && (WORD..2 * WORD).contains(&len) {
+                (at, to) = follow(input, at, (len, distance), out, to);
+            }
+            last_len = len;
             literals_from = at;
             if to > max {
                 return None;
@@ -93,6 +97,36 @@ impl Compressor {
         to = put_literals(out, to, input, literals_from..input.len());
         (to <= max).then_some(to)
     }
+}
+
+/// Goes on behind a copy for as long as one other byte and the same copy follow, as in a row of ids. That needs no
+/// table. The copy is shorter than two words. Returns where it has come to in both.
+#[inline(never)]
+fn follow(
+    input: &[u8],
+    at: usize,
+    (len, distance): (usize, usize),
+    out: &mut [u8],
+    mut to: usize,
+) -> (usize, usize) {
+    const AHEAD: usize = 2 * WORD;
+    let mut form = [0; 5];
+    let form_len = put_copy(&mut form, 2, len, distance);
+    let (copied, behind) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
+    let (mut rest, mut earlier) = (&input[at..], &input[at - distance..]);
+    while let Some([literal, here @ ..]) = rest.first_chunk::<{ 1 + AHEAD }>()
+        && let Some([_, before @ ..]) = earlier.first_chunk::<{ 1 + AHEAD }>()
+    {
+        let differing = u128::from_le_bytes(*here) ^ u128::from_le_bytes(*before);
+        if differing & copied != 0 || differing & behind == 0 {
+            break;
+        }
+        let place = &mut out[to..to + form.len()];
+        place.copy_from_slice(&form);
+        place[1] = *literal;
+        (rest, earlier, to) = (&rest[1 + len..], &earlier[1 + len..], to + form_len);
+    }
+    (input.len() - rest.len(), to)
 }
 
 /// The eight bytes there, as a number.
@@ -175,7 +209,7 @@ pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> 
         return Err(RdbError::BadCompression);
     }
     // With room behind it, so that short pieces are copied at a fixed length.
-    let mut out = vec![0; len + LITERALS_MAX];
+    let mut out = vec![0; len + 2 * WORD];
     if expand(input, &mut out) != Some(len) {
         return Err(RdbError::BadCompression);
     }
@@ -190,9 +224,9 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
         let control = usize::from(*control);
         if control < LITERALS_MAX {
             let len = control + 1;
-            match rest.first_chunk::<LITERALS_MAX>() {
-                Some(some) => out.get_mut(to..to + LITERALS_MAX)?.copy_from_slice(some),
-                None => out.get_mut(to..to + len)?.copy_from_slice(rest.get(..len)?),
+            match rest.first_chunk::<WORD>() {
+                Some(some) if len <= WORD => *out.get_mut(to..)?.first_chunk_mut()? = *some,
+                _ => copy_literals(out, to, rest.get(..len)?)?,
             }
             (input, to) = (rest.get(len..)?, to + len);
             continue;
@@ -208,6 +242,13 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
         to += len;
     }
     Some(to)
+}
+
+/// Apart, or the compiler would make this call for the few, too.
+#[inline(never)]
+fn copy_literals(out: &mut [u8], to: usize, literals: &[u8]) -> Option<()> {
+    out.get_mut(to..to + literals.len())?.copy_from_slice(literals);
+    Some(())
 }
 
 /// Repeats `len` bytes from further back; those behind them are overwritten later.
@@ -249,6 +290,15 @@ mod tests {
             compressor.keep(form);
         }
         compressor.form.len()
+    }
+
+    #[test]
+    fn rows_of_ids_of_any_width_come_back() {
+        for width in 1..20 {
+            let ids = (0..3000).flat_map(|id| format!("{id:0width$},").into_bytes());
+            let ids: Vec<u8> = ids.collect();
+            assert!(round_trip(&ids) < 6 * 3000, "{width}");
+        }
     }
 
     #[test]
