@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// The same while there are many: the timer knows no shorter time.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
 /// So many keys that end are there, at least, for each that should be gone.
-const KEYS_PER_DEAD: u64 = 50;
+const KEYS_PER_DEAD: u64 = 100;
 /// So few that should be gone are no reason to look more often.
 const DEAD_MIN: u64 = 50;
 /// At a stretch, before the connections of the worker have a turn, per unit of `active-expire-effort`.
@@ -318,9 +318,9 @@ mod tests {
             ("nothing is due", ms(10), 0, 1_000_000, ms(20)),
             ("nor was it before", ms(90), 0, 1_000_000, ms(100)),
             ("few keys", ms(100), 50, 0, ms(100)),
-            ("one in ten", ms(100), 100_000, 1_000_000, ms(20)),
-            ("as it should be", ms(5), 2_000, 100_000, ms(5)),
-            ("fewer", ms(5), 1_250, 100_000, ms(8)),
+            ("one in ten", ms(100), 100_000, 1_000_000, ms(10)),
+            ("as it should be", ms(5), 1_000, 100_000, ms(5)),
+            ("fewer", ms(5), 625, 100_000, ms(8)),
             ("everything at once", ms(100), 1_000_000, 0, ms(1)),
         ] {
             let next = pause_after(elapsed, removed, left);
