@@ -19,7 +19,7 @@ pub(crate) struct Weights {
 }
 
 /// Those of a document without words.
-const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
+pub(crate) const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
 
 /// The documents of an index.
 ///
@@ -83,6 +83,12 @@ impl Documents {
     #[inline]
     pub(crate) fn weights(&self, doc: u32) -> &Weights {
         self.weights.get(doc).unwrap_or(&PLAIN)
+    }
+
+    /// The weights from the beginning of a window on, which lies in one piece. Those that are missing are [`PLAIN`].
+    pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
+        const { assert!((1 << Pieces::<Weights>::BITS) % crate::plan::WINDOW == 0) };
+        self.weights.from(doc)
     }
 
     /// The document is somewhere else now, or has another score.

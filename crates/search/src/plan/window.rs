@@ -8,8 +8,9 @@
 use std::ops::Range;
 
 use super::cursor::{Cursor, Kind, Source};
-use super::score::Scoring;
-use crate::documents::{Documents, Weights};
+use super::score::{Rarity, Scoring};
+use crate::documents::{Documents, PLAIN, Weights};
+use crate::text::Reader;
 
 /// Documents of a window. It begins at a multiple of this.
 pub(crate) const WINDOW: u32 = 512;
@@ -29,6 +30,8 @@ pub(crate) type Marks = [u64; WORDS];
 pub(crate) struct Window<'w> {
     docs: Range<u32>,
     documents: &'w Documents,
+    /// Those of its documents, as far as they have any.
+    weights: &'w [Weights],
     scoring: Option<&'w Scoring>,
     /// What the words of the query say for each document. Empty if they say nothing for any.
     sums: Vec<f64>,
@@ -66,7 +69,8 @@ impl<'w> Window<'w> {
         documents: &'w Documents,
         scoring: Option<&'w Scoring>,
     ) -> Window<'w> {
-        Window { docs, documents, scoring, sums: Vec::new(), steps: 0 }
+        let weights = documents.weights_from(docs.start / WINDOW * WINDOW);
+        Window { docs, documents, weights, scoring, sums: Vec::new(), steps: 0 }
     }
 
     /// The number that the first mark stands for.
@@ -83,7 +87,7 @@ impl<'w> Window<'w> {
     #[inline]
     pub(crate) fn score(&self, doc: u32) -> f64 {
         match (self.scoring, self.sums.get(place(doc))) {
-            (Some(scoring), Some(sum)) => scoring.of_sum(*sum, self.documents.weights(doc)),
+            (Some(scoring), Some(sum)) => scoring.of_sum(*sum, of(self.weights, doc)),
             _ => 0.0,
         }
     }
@@ -114,14 +118,9 @@ impl<'w> Window<'w> {
                 marks = self.all();
                 docs.for_each(|doc| self.add(doc, |scoring, own| scoring.of_any(own)));
             }
-            Kind::Term(reader, fields, rarity) => reader.each(docs, |posting| {
-                self.steps += 1;
-                if posting.fields & *fields != 0 {
-                    mark(&mut marks, posting.doc);
-                    let frequency = posting.frequency.into();
-                    self.add(posting.doc, |by, own| by.of_term(frequency, *rarity, weight, own));
-                }
-            }),
+            Kind::Term(reader, fields, rarity) => {
+                marks = self.read_term(reader, *fields, *rarity, weight)
+            }
             Kind::Tag(tagged, rarity) => within(tagged, docs).for_each(|doc| {
                 self.steps += 1;
                 mark(&mut marks, doc);
@@ -156,6 +155,36 @@ impl<'w> Window<'w> {
         marks
     }
 
+    /// First all postings are read, then all scores computed: the processor does several at once in such loops.
+    #[inline(never)]
+    fn read_term(
+        &mut self,
+        reader: &mut Reader<'_>,
+        fields: u128,
+        rarity: Rarity,
+        weight: f64,
+    ) -> Marks {
+        let (mut found, mut count, mut steps) = ([(0, 0); WINDOW as usize], 0, 0);
+        reader.each(self.docs.clone(), |posting| {
+            found[count % WINDOW as usize] = (posting.doc, posting.frequency);
+            count += usize::from(posting.fields & fields != 0);
+            steps += 1;
+        });
+        self.steps += steps;
+        let (found, mut marks) = (&found[..count], [0; WORDS]);
+        let Some(scoring) = self.scoring.filter(|_| count > 0).copied() else {
+            found.iter().for_each(|(doc, _)| mark(&mut marks, *doc));
+            return marks;
+        };
+        self.sums.resize(WINDOW as usize, 0.0);
+        let (sums, weights) = (&mut self.sums[..WINDOW as usize], self.weights);
+        for &(doc, frequency) in found {
+            mark(&mut marks, doc);
+            sums[place(doc)] += scoring.of_term(frequency.into(), rarity, weight, of(weights, doc));
+        }
+        marks
+    }
+
     /// What the parts of a group say counts only where the whole fits.
     fn read_group(
         &mut self,
@@ -184,7 +213,7 @@ impl<'w> Window<'w> {
         if self.sums.is_empty() {
             self.sums = vec![0.0; WINDOW as usize];
         }
-        self.sums[place(doc)] += part(scoring, self.documents.weights(doc));
+        self.sums[place(doc)] += part(scoring, of(self.weights, doc));
     }
 
     /// The marks of all its documents.
@@ -201,6 +230,12 @@ impl<'w> Window<'w> {
 #[inline]
 fn place(doc: u32) -> usize {
     (doc % WINDOW) as usize
+}
+
+/// The weights of a document, among those of its window.
+#[inline]
+fn of(weights: &[Weights], doc: u32) -> &Weights {
+    weights.get(place(doc)).unwrap_or(&PLAIN)
 }
 
 #[inline]

@@ -17,7 +17,7 @@ impl<T> Default for Pieces<T> {
 
 impl<T> Pieces<T> {
     /// How many bits of a number say where the item is in its piece.
-    const BITS: u32 = (PIECE_BYTES / size_of::<T>()).ilog2();
+    pub(crate) const BITS: u32 = (PIECE_BYTES / size_of::<T>()).ilog2();
 
     pub(crate) fn len(&self) -> usize {
         let full = self.pieces.len().saturating_sub(1) << Self::BITS;
