@@ -226,10 +226,11 @@ impl<'w> Cycle<'w> {
     async fn rest(&mut self) {
         self.worker.node.stats.rare.expiry_cut_short.fetch_add(1, Ordering::Relaxed);
         self.end_stretch();
-        let rested = Instant::now();
+        // A time in which the worker had no processor was nobody's turn, and clients have waited for it already.
+        let rested = clock::thread_time();
         self.worker.give_way().await;
         self.begun = Instant::now();
-        self.longest = (self.begun - rested).clamp(STRETCH_MAX, STRETCH_ALIKE_MAX);
+        self.longest = (clock::thread_time() - rested).clamp(STRETCH_MAX, STRETCH_ALIKE_MAX);
         self.debt.grow(&self.worker.node);
     }
 
