@@ -23,6 +23,8 @@ pub(super) struct Keys {
     by_key: HashTable<u32>,
     entries: Vec<Entry>,
     free: Vec<u32>,
+    /// Of the keys that have memory of their own.
+    long_bytes: usize,
     hasher: FixedState,
 }
 
@@ -56,6 +58,13 @@ impl Entry {
         (*number != NO_NUMBER).then_some(DocNumber(*number))
     }
 
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Entry::Short { .. } => 0,
+            Entry::Long { key, .. } => key.len(),
+        }
+    }
+
     fn generation(&self) -> Generation {
         let (Entry::Short { generation, .. } | Entry::Long { generation, .. }) = self;
         *generation
@@ -68,6 +77,7 @@ impl Keys {
             by_key: HashTable::new(),
             entries: Vec::new(),
             free: Vec::new(),
+            long_bytes: 0,
             hasher: FixedState::with_seed(seed),
         }
     }
@@ -94,6 +104,7 @@ impl Keys {
             });
             let entry = &mut self.entries[place as usize];
             *entry = Entry::new(key, entry.generation());
+            self.long_bytes += entry.heap_bytes();
             let Keys { by_key, entries, hasher, .. } = self;
             by_key.insert_unique(hasher.hash_one(key), place, |other| {
                 hasher.hash_one(entries[*other as usize].key())
@@ -114,11 +125,12 @@ impl Keys {
 
     /// Forgets a key; gives the number of its document.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocNumber> {
-        let Keys { by_key, entries, free, hasher } = self;
+        let Keys { by_key, entries, free, long_bytes, hasher } = self;
         let is_it = |place: &u32| entries[*place as usize].key() == key;
         let (place, _) = by_key.find_entry(hasher.hash_one(key), is_it).ok()?.remove();
         let entry = &mut entries[place as usize];
         let number = entry.number();
+        *long_bytes -= entry.heap_bytes();
         *entry = Entry::new(b"", entry.generation() + 1);
         // A place whose generations are used up stays empty.
         if entry.generation() < Generation::MAX {
@@ -140,8 +152,9 @@ impl Keys {
 
     /// Bytes that they take.
     pub(super) fn heap_bytes(&self) -> usize {
-        let keys: usize = self.iter().map(<[u8]>::len).filter(|len| *len > SHORT_BYTES).sum();
-        keys + self.entries.capacity() * size_of::<Entry>() + self.by_key.allocation_size()
+        self.long_bytes
+            + self.entries.capacity() * size_of::<Entry>()
+            + self.by_key.allocation_size()
     }
 }
 
@@ -177,6 +190,6 @@ mod tests {
             assert_eq!((keys.key(locator), keys.key(first)), (Some(&key[..]), None));
             keys.remove(&key);
         }
-        assert_eq!(keys.entries.len(), 2);
+        assert_eq!((keys.entries.len(), keys.long_bytes), (2, 0));
     }
 }
