@@ -66,8 +66,7 @@ pub fn run(
     announce(&node);
     // Why it cannot be is in the log; the server works without.
     let _ = settings::set_oom_score(&settings, true);
-    memory::purge_soon();
-    memory::purge_in_background(settings.jemalloc_bg_thread);
+    memory::start(settings.jemalloc_bg_thread);
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;

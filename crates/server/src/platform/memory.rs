@@ -87,6 +87,12 @@ pub(crate) fn overcommit() -> String {
     text.trim().to_owned()
 }
 
+/// Tells the allocator when to give unused pages back, and who does it. To be called before workers start.
+pub(crate) fn start(in_background: bool) {
+    purge_soon();
+    purge_in_background(in_background);
+}
+
 /// Whether a thread of the allocator gives unused pages back, which takes milliseconds (`jemalloc-bg-thread`);
 /// else whoever frees memory does.
 pub(crate) fn purge_in_background(wanted: bool) {
@@ -96,10 +102,10 @@ pub(crate) fn purge_in_background(wanted: bool) {
 }
 
 /// Unused pages go back to the system within a second, unless the allocator's own configuration names a time. With
-/// its ten seconds, what growing tables leave behind adds a twentieth to a node that is being filled. To be called
-/// before other threads allocate: the time holds for the first arena, and for those that are made later.
+/// its ten seconds, what growing tables leave behind adds a thirtieth to a node that is being filled. The time holds
+/// for the first arena, and for those that are made later.
 #[allow(unsafe_code)]
-pub(crate) fn purge_soon() {
+fn purge_soon() {
     const USUAL_MS: isize = 10_000;
     const SOON_MS: isize = 1000;
     // SAFETY (twice): the names are nul-terminated controls whose values are a `ssize_t`.
