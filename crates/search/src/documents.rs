@@ -87,7 +87,7 @@ impl Documents {
 
     /// The weights from the beginning of a window on, which lies in one piece. Those that are missing are [`PLAIN`].
     pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
-        const { assert!((1 << Pieces::<Weights>::BITS) % crate::plan::WINDOW == 0) };
+        const { assert!((1u32 << Pieces::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
         self.weights.from(doc)
     }
 
