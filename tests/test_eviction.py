@@ -38,7 +38,9 @@ def test_memory_stays_below_the_limit(node, policy):
     assert all(reply is True for reply in replies), next(reply for reply in replies if reply is not True)
     info = client.info()
     assert info["evicted_keys"] > 10_000
-    assert info["evicted_keys"] + client.dbsize() == 60_000
+    # Under the limit more keys may go between two questions.
+    client.config_set("maxmemory", 0)
+    assert client.info("stats")["evicted_keys"] + client.dbsize() == 60_000
     # What was allocated and not yet counted may lie above it, a little.
     assert info["used_memory"] < info["maxmemory"] + MIB
 
