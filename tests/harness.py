@@ -30,7 +30,10 @@ _running = set()
 
 
 def eventually(condition, what, deadline_s=DEADLINE_S):
-    """Waits until `condition()` is truthy and returns it. Exceptions of clients count as "not yet"."""
+    """Waits until `condition()` is truthy and returns it. Exceptions of clients count as "not yet".
+
+    So does a look for something that is not there: a field of `INFO`, or the master of a node that has just started.
+    """
     end = time.monotonic() + deadline_s
     last = None
     while True:
@@ -38,7 +41,7 @@ def eventually(condition, what, deadline_s=DEADLINE_S):
             last = condition()
             if last:
                 return last
-        except (redis.RedisError, OSError, AssertionError) as error:
+        except (redis.RedisError, OSError, AssertionError, LookupError, StopIteration) as error:
             last = error
         if time.monotonic() > end:
             raise AssertionError(f"waited {deadline_s} s in vain for: {what}; last seen: {last!r}")

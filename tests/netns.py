@@ -269,7 +269,10 @@ class Network:
 
     def __getitem__(self, name):
         """The place of this name or address."""
-        return next(place for place in self.places() if name in (place.name, place.address))
+        for place in self.places():
+            if name in (place.name, place.address):
+                return place
+        raise KeyError(f"no place has the name or address {name!r}")
 
     def places(self):
         return [self.host, *self.containers.values(), *self.clients.values()]
