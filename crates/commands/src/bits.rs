@@ -3,8 +3,7 @@
 //! Each function has one body, which is also compiled for processors with wide registers.
 #![allow(unsafe_code)]
 
-use slotward_keyspace::prefetch;
-use slotward_types::widened;
+use slotward_types::{prefetch, widened};
 
 /// What is looked at in one go where only whether something is there counts.
 const PIECE: usize = 256;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use slotward_sketch::Sketch;
-use slotward_types::{Slot, UnixMillis, slot_of};
+use slotward_types::{Slot, UnixMillis, prefetch, slot_of};
 
 use crate::access::{AccessRule, RuleCell};
 use crate::counters::{Counted, Counters};
@@ -17,7 +17,7 @@ use crate::lock::{LockByte, Queues, SlotGuard};
 use crate::series_index::SeriesIndex;
 use crate::slots::Slots;
 use crate::snapshot::Snapshots;
-use crate::table::{Table, prefetch};
+use crate::table::Table;
 use crate::value::{Value, ValueRef};
 use crate::watch::{Watch, Watches};
 

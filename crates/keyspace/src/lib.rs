@@ -36,7 +36,6 @@ pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{Listener, Noted, Notes, Observer, Upheaval};
 pub use lock::{LockWait, Locked, SlotGuard};
 pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-pub use table::prefetch;
 pub use value::{
     Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,
 };

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::{Slot, UnixMillis, prefetch};
 
 use crate::entry::Entry;
 use crate::expiry::ExpiryIndex;
@@ -190,7 +190,7 @@ impl Slots {
 
     #[inline]
     pub(crate) fn prefetch_slot(&self, slot: Slot) {
-        table::prefetch((&raw const self.headers[slot.index()]).cast());
+        prefetch((&raw const self.headers[slot.index()]).cast());
     }
 
     #[inline]
@@ -199,7 +199,7 @@ impl Slots {
         let homes = header.homes.load(Ordering::Relaxed);
         if homes > 0 {
             let groups = header.groups.load(Ordering::Relaxed);
-            table::prefetch(table::head_address(groups, homes, hash));
+            prefetch(table::head_address(groups, homes, hash));
         }
     }
 

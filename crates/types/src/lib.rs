@@ -9,6 +9,7 @@ mod glob;
 mod id;
 mod mistakes;
 mod parts;
+mod prefetch;
 mod slot;
 mod time;
 mod wide;
@@ -17,6 +18,7 @@ pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
 pub use mistakes::Mistakes;
 pub use parts::{InvalidParts, ReadParts, WriteParts};
+pub use prefetch::prefetch;
 pub use slot::{InvalidSlot, Slot, hash_tag, slot_of};
 pub use time::{Millis, UnixMillis};
 #[cfg(target_arch = "x86_64")]

@@ -10,11 +10,10 @@
 
 mod queue;
 
-use slotward_types::UnixMillis;
+use slotward_types::{UnixMillis, prefetch};
 
 pub(crate) use self::queue::End;
 use self::queue::Queue;
-use crate::table::prefetch;
 
 /// Keys that end within this time are in the index from the start.
 const NEAR_MS: i64 = 10_000;

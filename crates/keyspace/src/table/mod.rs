@@ -13,6 +13,8 @@ mod root;
 
 use std::marker::PhantomData;
 
+use slotward_types::prefetch;
+
 use self::group::{Group, WIDTH, tag_of};
 use self::root::Root;
 use crate::hash::hash_bytes;
@@ -55,19 +57,6 @@ pub(crate) unsafe trait Thin: Sized {
     fn address(raw: u64) -> *const u8 {
         std::ptr::without_provenance(raw as usize)
     }
-}
-
-/// Asks the processor to fetch the cache line at this address, which need not be valid.
-#[inline]
-pub fn prefetch(address: *const u8) {
-    #[cfg(all(target_arch = "x86_64", not(miri)))]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch touches no memory that the program can see, and never faults.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) };
-    }
-    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    let _ = address;
 }
 
 /// How far into an entry a look-up reads, in most cases.

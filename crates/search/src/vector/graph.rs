@@ -2,18 +2,26 @@
 //!
 //! Every row is in layer 0 and has links to rows near it. A few rows of each layer
 //! are in the next layer too, where links reach farther. A search walks down from the row where the graph is entered,
-//! and at the bottom keeps the best that it has seen.
+//! and in each layer keeps the best that it has seen.
 //!
 //! **Invariant:** links go both ways, so a row that is removed knows all that know it.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+
+use slotward_types::prefetch;
 
 use super::Near;
 use super::rows::Rows;
+use super::walk::Walk;
 
 /// The highest layer.
 const LEVEL_MAX: u32 = 15;
+
+/// A search keeps this many times fewer rows in the upper layers than at the bottom. To keep just one is not enough:
+/// among many clusters it ends in a wrong one, and the links at the bottom seldom lead out of a cluster.
+const SEARCH_NARROWING: usize = 3;
+/// The same for the search for a new row's neighbours, which keeps many more.
+const BUILD_NARROWING: usize = 12;
 
 /// Links of a removed row that are looked at together: the work grows with its square.
 const RECONNECTED_TOGETHER: usize = 64;
@@ -68,40 +76,19 @@ impl Place {
     }
 }
 
-/// Which rows a search has seen.
-struct Visited(Vec<u64>);
-
-impl Visited {
-    /// Marks a row; false if it was.
-    #[inline]
-    fn insert(&mut self, row: u32) -> bool {
-        let (word, bit) = (&mut self.0[row as usize / 64], 1 << (row % 64));
-        let is_new = *word & bit == 0;
-        *word |= bit;
-        is_new
-    }
-
-    /// Marks these rows. Replaces `new` by those that were not.
-    #[inline]
-    fn add_new(&mut self, rows: &[u32], new: &mut Vec<u32>) {
-        // Without a branch: nobody can guess which are new.
-        new.resize(rows.len(), 0);
-        let mut count = 0;
-        for &row in rows {
-            new[count] = row;
-            count += usize::from(self.insert(row));
-        }
-        new.truncate(count);
-    }
-}
-
 impl Graph {
     pub(super) fn new(links_max: usize, seed: u64) -> Graph {
         let base = Rows::new(2 * links_max + 1);
         Graph { links_max, base, upper: Vec::new(), upper_bytes: 0, entry: None, seed }
     }
 
-    fn links(&self, row: u32, layer: usize) -> &[u32] {
+    /// One more than the highest row that was ever linked.
+    pub(super) fn rows(&self) -> usize {
+        self.upper.len()
+    }
+
+    #[inline]
+    pub(super) fn links(&self, row: u32, layer: usize) -> &[u32] {
         match layer.checked_sub(1) {
             None => {
                 let links = self.base.row(row);
@@ -109,6 +96,14 @@ impl Graph {
             }
             Some(above) => &self.upper[row as usize][above],
         }
+    }
+
+    /// Asks the processor to fetch a row's links of the lowest layer.
+    #[inline]
+    pub(super) fn prefetch_links(&self, row: u32) {
+        let links = self.base.row(row).as_ptr();
+        prefetch(links.cast());
+        prefetch(links.wrapping_add(self.links_max).cast());
     }
 
     fn level(&self, row: u32) -> usize {
@@ -175,65 +170,13 @@ impl Graph {
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Near> {
         let Some(entry) = self.entry else { return Vec::new() };
-        let start = self.descend(target, entry, 0);
-        self.search_layer(target, 0, &[start], keep, looks, accept)
-    }
-
-    /// The best row of the layers above this one, by always going to the nearest neighbour.
-    fn descend(&self, target: &dyn Target, entry: u32, layer: usize) -> Near {
-        let (mut best, mut nears) =
-            (Near { distance: target.distance(entry), row: entry }, Vec::new());
-        for layer in (layer + 1..=self.level(entry)).rev() {
-            loop {
-                target.distances(self.links(best.row, layer), &mut nears);
-                match nears.iter().copied().min() {
-                    Some(nearest) if nearest.distance < best.distance => best = nearest,
-                    _ => break,
-                }
-            }
+        let mut walk = Walk::new(self, target, entry, *looks);
+        for layer in (1..=self.level(entry)).rev() {
+            walk.through(layer, keep / SEARCH_NARROWING + 1, |_| true);
         }
-        best
-    }
-
-    fn search_layer(
-        &self,
-        target: &dyn Target,
-        layer: usize,
-        starts: &[Near],
-        keep: usize,
-        looks: &mut usize,
-        mut accept: impl FnMut(u32) -> bool,
-    ) -> Vec<Near> {
-        let mut visited = Visited(vec![0; self.upper.len().div_ceil(64)]);
-        let (mut open, mut best) = (BinaryHeap::new(), BinaryHeap::new());
-        let (mut new, mut nears) = (Vec::new(), Vec::new());
-        for start in starts.iter().filter(|start| visited.insert(start.row)) {
-            open.push(Reverse(*start));
-            if accept(start.row) {
-                best.push(*start);
-            }
-        }
-        while let Some(Reverse(from)) = open.pop() {
-            let is_full = best.len() >= keep;
-            if (is_full && best.peek().is_some_and(|worst| from > *worst)) || *looks == 0 {
-                break;
-            }
-            visited.add_new(self.links(from.row, layer), &mut new);
-            *looks = looks.saturating_sub(new.len());
-            target.distances(&new, &mut nears);
-            for &near in &nears {
-                if best.len() >= keep && best.peek().is_some_and(|worst| near > *worst) {
-                    continue;
-                }
-                open.push(Reverse(near));
-                match accept(near.row) {
-                    true if best.len() < keep => best.push(near),
-                    true => *best.peek_mut().expect("some are kept") = near,
-                    false => {}
-                }
-            }
-        }
-        best.into_sorted_vec()
+        let found = walk.through(0, keep, accept);
+        *looks = walk.looks;
+        found
     }
 
     // --- growing
@@ -249,12 +192,12 @@ impl Graph {
         let Some(entry) = self.entry else { return place };
         let layers = self.layers_with_others(row);
         let target = space.target_at(row);
-        let first = [self.descend(&*target, entry, layers - 1)];
+        let mut walk = Walk::new(self, &*target, entry, usize::MAX);
+        for layer in (layers..=self.level(entry)).rev() {
+            walk.through(layer, candidates / BUILD_NARROWING + 1, |_| true);
+        }
         for layer in (0..layers).rev() {
-            let starts = place.layers.last().map_or(&first[..], |above| &above.found);
-            let mut looks = usize::MAX;
-            let found =
-                self.search_layer(&*target, layer, starts, candidates, &mut looks, |_| true);
+            let found = walk.through(layer, candidates, |_| true);
             place.layers.push(Neighbours { chosen: choose(space, &found, self.links_max), found });
         }
         place.layers.reverse();

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Debug;
 
+use slotward_types::prefetch;
+
 use super::Near;
 use super::graph::{Space, Target};
 use super::number::{Brief, Half, Number};
@@ -99,10 +101,10 @@ impl<N: Number> Target for Sought<'_, N> {
     fn distances(&self, rows: &[u32], out: &mut Vec<Near>) {
         const LINE_BYTES: usize = 64;
         const LINES: usize = 8;
-        // The beginnings of all are read first, so that the processor waits for memory once.
+        // The beginnings of all are asked for first, so that the processor waits for memory once.
         for row in rows {
             let lines = self.among.rows.row(*row).iter().step_by(LINE_BYTES / size_of::<N>());
-            lines.take(LINES).for_each(|number| _ = std::hint::black_box(*number));
+            lines.take(LINES).for_each(|number| prefetch((&raw const *number).cast()));
         }
         out.clear();
         out.extend(rows.iter().map(|&row| Near { distance: self.distance(row), row }));

@@ -14,14 +14,15 @@ fn field(graph: bool, metric: Metric) -> VectorField {
     VectorField::new(5, &VectorOptions { algorithm, number, dimensions: DIMENSIONS, metric })
 }
 
+/// One of 64 numbers that follow from a seed, between -0.5 and 0.5.
+fn noise(seed: u32, n: usize) -> f32 {
+    let mixed = (u64::from(seed) * 64 + n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as f32 / 16_777_216.0 - 0.5
+}
+
 /// A vector that nobody chose.
 fn vector(seed: u32) -> Vec<u8> {
-    let number = |n: usize| {
-        let mixed = (u64::from(seed) * 64 + n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        ((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as f32 / 16_777_216.0
-            - 0.5
-    };
-    (0..DIMENSIONS).flat_map(|n| number(n).to_le_bytes()).collect()
+    (0..DIMENSIONS).flat_map(|n| noise(seed, n).to_le_bytes()).collect()
 }
 
 fn search(
@@ -181,4 +182,28 @@ fn vectors_that_are_placed_side_by_side_are_found() {
     assert!(found.iter().filter(|near| want.contains(near)).count() >= 18);
     // Links go both ways, or this would fail.
     (0..1500).for_each(|doc| graph.set(doc, None));
+}
+
+#[test]
+fn the_right_one_of_many_clusters_is_found() {
+    const CLUSTERS: u32 = 200;
+    // A cluster has more vectors than a new one looks at, so few links lead out of it.
+    let hnsw = HnswOptions { links: 8, build_candidates: 24, ..HnswOptions::default() };
+    let (algorithm, number) = (VectorAlgorithm::Hnsw(hnsw), NumberType::Float32);
+    let options = VectorOptions { algorithm, number, dimensions: 64, metric: Metric::L2 };
+    let point = |doc: u32| -> Vec<u8> {
+        let near = |n| (1.5 * noise(doc % CLUSTERS, n) + noise(1000 + doc, n)).to_le_bytes();
+        (0..options.dimensions).flat_map(near).collect()
+    };
+    let mut field = VectorField::new(5, &options);
+    (0..CLUSTERS * 120).for_each(|doc| field.set(doc, Some(&point(doc))));
+    while field.link() {}
+    let is_found = |doc: &u32| {
+        let wanted = Wanted::Nearest { count: 1, candidates: Some(20) };
+        let mut search = VectorSearch::new(&point(*doc), wanted, Accepted::All);
+        assert!(search.run(&field, &mut 1));
+        search.found(&field)[0].0 % CLUSTERS == doc % CLUSTERS
+    };
+    let found = (100_000..100_300).filter(is_found).count();
+    assert!(found >= 288, "{found} of 300");
 }

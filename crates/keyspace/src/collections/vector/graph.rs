@@ -2,16 +2,21 @@
 //!
 //! Every node is in layer 0 and has links to nodes near it; a quarter of the nodes of each layer are
 //! in the next one too, where links reach farther. A search walks down from the one node where the
-//! graph is entered, and at the bottom keeps the best that it has seen.
+//! graph is entered, and in each layer keeps the best that it has seen.
 //!
 //! **Invariant:** links go both ways, so a node that is removed knows everybody who knows it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use slotward_types::prefetch;
+
 use super::VectorSet;
 use super::code::RowRef;
-use crate::table::prefetch;
+
+/// A search keeps this many times fewer nodes in the upper layers than at the bottom. To keep just one is not enough:
+/// among many clusters it ends in a wrong one, and the links at the bottom seldom lead out of a cluster.
+const SEARCH_NARROWING: usize = 12;
 
 /// Links of a removed node that are looked at together; the work grows with its square.
 const RECONNECTED_TOGETHER: usize = 64;
@@ -181,7 +186,8 @@ impl VectorSet {
 
     // --- searching
 
-    /// The best node of the layers above `layer`, by always going to the nearest neighbour.
+    /// The best node of the layers above `layer`, by always going to the nearest neighbour. New nodes are
+    /// placed this way: a replica repeats it, and has to come to the same graph whatever its version.
     fn descend(&self, query: RowRef<'_>, entry: u32, layer: usize) -> Near {
         let mut best = self.near(query, entry);
         for layer in (layer + 1..=self.level_at(entry)).rev() {
@@ -256,10 +262,16 @@ impl VectorSet {
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Near> {
         let Some(entry) = self.entry else { return Vec::new() };
-        let start = self.descend(query, entry, 0);
         let mut visited = Visited::new(self.len());
-        let effort = Effort { keep, candidates };
-        self.search_layer(query, 0, &[start], effort, &mut visited, accept)
+        let mut starts = vec![self.near(query, entry)];
+        for layer in (1..=self.level_at(entry)).rev() {
+            let effort = Effort { keep: keep / SEARCH_NARROWING + 1, candidates: usize::MAX };
+            starts = self.search_layer(query, layer, &starts, effort, &mut visited, |_| true);
+        }
+        // All but the first are candidates.
+        starts.truncate(candidates.saturating_add(1));
+        let effort = Effort { keep, candidates: candidates - (starts.len() - 1) };
+        self.search_layer(query, 0, &starts, effort, &mut visited, accept)
     }
 
     /// The nearest `keep` nodes that are accepted, by looking at all.

@@ -388,3 +388,24 @@ proptest! {
         prop_assert!(set.is_empty() && set.node_bytes == 0 && set.entry.is_none());
     }
 }
+
+#[test]
+fn the_right_one_of_many_clusters_is_found() {
+    let mut noise = Noise(1);
+    let centres: Vec<Vec<f32>> = (0..200).map(|_| noise.vector(64)).collect();
+    let mut point = |number: usize| -> Vec<f32> {
+        centres[number % centres.len()].iter().map(|x| 1.5 * x + noise.number()).collect()
+    };
+    let mut set = VectorSet::new(shape(64, Quantization::None, 4), None);
+    // A cluster has more vectors than a new one looks at, so few links lead out of it.
+    for number in 0..centres.len() * 120 {
+        assert!(set.insert(format!("e{number}").as_bytes(), &point(number), 24));
+    }
+    let is_found = |number: &usize| {
+        let graph = VectorSearch::Graph { effort: 36, candidates: usize::MAX };
+        let found = set.search(&set.query(&point(*number)), 1, graph, |_| true);
+        found[0].0 as usize % centres.len() == number % centres.len()
+    };
+    let found = (0..300).filter(is_found).count();
+    assert!(found >= 275, "{found} of 300");
+}
