@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
-use slotward_keyspace::{Db, DbIndex, Locked};
+use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
 use slotward_search::{Batch, Column, Definition, Dialect, Run, SearchError, Value};
 use slotward_types::{Slot, slot_of};
 
@@ -19,7 +19,7 @@ const SCAN_PATIENCE: Duration = Duration::from_millis(50);
 /// Steps of a query between which others have their turns.
 const STEPS: u32 = 4096;
 /// The same for documents that are read.
-const LOADS_AT_ONCE: usize = 64;
+const LOADS_AT_ONCE: usize = 32;
 
 /// The error with this text.
 pub(super) fn refusal(error: SearchError) -> CmdError {
@@ -141,17 +141,15 @@ impl Looking {
         let width = self.run.columns().len();
         let rows = std::mem::take(&mut batch.rows);
         let mut values = std::mem::take(&mut batch.values).into_iter();
-        for (number, (row, key)) in (1..).zip(rows.into_iter().zip(keys)) {
+        for (number, (row, key)) in rows.into_iter().zip(&keys).enumerate() {
+            prepare_loads(call, &keys, number).await;
             let first = batch.values.len();
             batch.values.extend(values.by_ref().take(width));
             match key {
-                Some(key) if self.load(call, &key, &mut batch.values[first..]).await => {
+                Some(key) if self.load(call, key, &mut batch.values[first..]).await => {
                     batch.rows.push(row);
                 }
                 _ => batch.values.truncate(first),
-            }
-            if number % LOADS_AT_ONCE == 0 {
-                rest(call).await;
             }
         }
     }
@@ -173,6 +171,24 @@ impl Looking {
 /// Where documents have what a query calls so.
 pub(super) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
     definition.field(name).map_or(name, |field| &definition.fields[field].source)
+}
+
+/// To be called before the document at the key of this number is read. Now and then it lets others have their turns,
+/// and has the processor fetch the next documents together.
+pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], number: usize) {
+    if !number.is_multiple_of(LOADS_AT_ONCE) || call.held.is_some() {
+        return;
+    }
+    if number > 0 {
+        rest(call).await;
+    }
+    let keyspace = call.node.keyspace;
+    let next = keys[number..].iter().take(LOADS_AT_ONCE).flatten();
+    let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();
+    let _inside = call.worker.participant.enter();
+    for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
+        next.iter().for_each(|key| fetch(keyspace, DbIndex(0), key));
+    }
 }
 
 /// Looks at the document at a key, if it is there.

@@ -10,7 +10,7 @@ use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{Batch, Definition, Dialect, KeyType, Locator, Row, SearchRequest, Value};
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, catch_up, read, refusal};
+use super::super::execution::{Looking, catch_up, prepare_loads, read, refusal};
 use super::super::shown::{Shown, content, field_at, reply_expanded};
 use super::profile::Profile;
 use super::settings::{check_time, client_defaults, defaults};
@@ -174,8 +174,12 @@ pub(super) async fn look(
         is_incomplete: call.node.search.is_scanning(index),
     };
     let mut bytes = 0;
-    for row in hits.finish() {
-        let Some(mut hit) = describe(call, index, definition, request, row).await else {
+    let rows = hits.finish();
+    let mut keys = keys_of(index, &rows);
+    for (number, row) in rows.into_iter().enumerate() {
+        prepare_loads(call, &keys, number).await;
+        let Some(mut hit) = describe(call, definition, request, row, keys[number].take()).await
+        else {
             // It has gone meanwhile.
             found.total -= 1;
             continue;
@@ -230,16 +234,21 @@ async fn explain(
     Ok(())
 }
 
+/// The keys of those documents that are still there.
+fn keys_of(index: &SearchIndex, rows: &[Row]) -> Vec<Option<Box<[u8]>>> {
+    let locators = rows.iter().map(|row| row.locator.expect("documents are somewhere"));
+    index.look(|content| locators.map(|locator| content.key(locator).map(Box::from)).collect())
+}
+
 /// Reads what the reply has of a document. `None` if it is gone.
 async fn describe(
     call: &mut NodeCall<'_>,
-    index: &SearchIndex,
     definition: &Definition,
     request: &SearchRequest,
     row: Row,
+    key: Option<Box<[u8]>>,
 ) -> Option<Hit> {
-    let locator = row.locator.expect("documents are somewhere");
-    let key: Box<[u8]> = index.look(|content| content.key(locator).map(Box::from))?;
+    let key = key?;
     let sorted = request.sort_by.is_some();
     let sort = sorted.then(|| row.values[0].plain().clone());
     let (fields, payload) = read(call, &key, |view| {
