@@ -639,3 +639,30 @@ def test_many_vectors_are_linked_while_others_change(node):
         query = ["*=>[KNN 5 @v $q]", "PARAMS", "2", "q", vector(), "DIALECT", "2"]
         if number % 10 == 0 and int(client.ft("flat").info()["indexing"]) == 0:
             assert len(set(found(node, *query, index="graph")) & set(found(node, *query, index="flat"))) >= 4
+
+
+def test_info_sums_up_all_indexes(node):
+    create(node)
+    fill(node)
+    node.call("FT.AGGREGATE", "books", "*", "WITHCURSOR", "COUNT", "1", "DIALECT", "2")
+    info = node.info("modules")
+    assert info["search_fields_text"] == {"Text": 2, "Sortable": 1}
+    assert info["search_fields_numeric"] == {"Numeric": 2, "Sortable": 1}
+    assert "search_fields_vector" not in info
+    sizes = [float(node.client().ft(name).info()["total_index_memory_sz_mb"]) for name in ("books", "stock")]
+    assert info["search_used_memory_indexes"] == pytest.approx(sum(sizes) * 2**20)
+    assert [info[f"search_dialect_{number}"] for number in (1, 2, 3, 4)] == [0, 1, 0, 0]
+    assert (info["search_global_total"], info["search_query_timeout_ms"]) == (1, 500)
+
+
+@pytest.mark.parametrize(("steps", "rows"), [
+    ("SORTBY 1 @price MAX 1 LIMIT 0 2", 2),
+    ("LIMIT 0 2 SORTBY 1 @price MAX 1", 1),
+    ("LIMIT 0 1 SORTBY 1 @price MAX 0", 10),
+    ("LIMIT 0 0 SORTBY 1 @price MAX 1", 0),
+    ("LIMIT 0 12 SORTBY 1 @price", 12),
+])
+def test_the_later_of_max_and_limit_counts(node, steps, rows):
+    create(node)
+    fill(node, 20)
+    assert len(node.call("FT.AGGREGATE", "books", "*", *steps.split())[1:]) == rows

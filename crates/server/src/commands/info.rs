@@ -18,6 +18,7 @@ use crate::services::clients::Crowd;
 use crate::services::lifetimes::Lifetimes;
 use crate::services::pause::Paused;
 use crate::services::pubsub::Scope;
+use crate::services::search::commands::write_summary;
 use crate::services::stats::Totals;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
@@ -110,7 +111,12 @@ const SECTIONS: &[Section] = &[
     },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Fields(CPU) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
-    Section { name: SEARCH, title: "Search", by_default: false, body: Body::Lines(search) },
+    Section {
+        name: SEARCH,
+        title: "search_index",
+        by_default: false,
+        body: Body::Lines(|seen, out| write_summary(seen.node, out)),
+    },
     Section {
         name: "commandstats",
         title: "Commandstats",
@@ -599,10 +605,6 @@ const CLUSTER: &[Field] = &[
         seen.node.open_slots.shown().split_whitespace().count().to_string()
     }),
 ];
-
-fn search(seen: &Seen<'_>, out: &mut String) {
-    let _infallible = write!(out, "search_number_of_indexes:{}\r\n", seen.node.search.all().len());
-}
 
 fn modules(_: &Seen<'_>, out: &mut String) {
     for (name, version) in BUILT_IN {

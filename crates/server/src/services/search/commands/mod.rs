@@ -13,6 +13,7 @@ mod profile;
 pub(crate) mod questions;
 mod search;
 mod settings;
+mod summary;
 mod synonyms;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::execution::call::{Handler, NodeCall, NodeCommand};
 use crate::platform::clock;
 pub(crate) use cursors::Cursors;
 pub(crate) use definitions::drop_unused;
+pub(crate) use summary::write_summary;
 
 const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const INDEX: Arg = Arg::string("index");
