@@ -231,7 +231,8 @@ impl<'d> Steps<'d> {
             let highest_first = !list.has("ASC") && list.has("DESC");
             keys.push(SortKey::Value(place, highest_first));
         }
-        let max = if arguments.has("MAX") { arguments.number("MAX")? } else { 0 };
+        let max = arguments.has("MAX").then(|| arguments.number("MAX")).transpose()?;
+        let max = max.map(|max| if max == 0 { SORTED_ROWS } else { max });
         let last_first = matches!(keys.last(), Some(SortKey::Value(_, true)));
         let null_is_least = self.width.is_some();
         let order = Order { keys, null_is_least, last_first };
@@ -246,14 +247,15 @@ impl<'d> Steps<'d> {
                 self.steps.insert(place, Step::Sort(sorter));
                 self.arrangement = Some(Arrangement { place, is_sorted: true });
                 if let Step::Limit { skip, left } = self.steps[place + 1] {
-                    self.limit(skip, left);
+                    // The later of the two says how many, unless no rows are wanted.
+                    self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
                 }
             }
             None => {
                 self.arrangement = Some(Arrangement { place: self.steps.len(), is_sorted: true });
                 self.steps.push(Step::Sort(sorter));
                 self.steps.push(Step::Limit { skip: 0, left: 0 });
-                self.limit(0, if max == 0 { SORTED_ROWS } else { max });
+                self.limit(0, max.unwrap_or(SORTED_ROWS));
             }
         }
         Ok(())

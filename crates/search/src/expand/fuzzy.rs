@@ -12,7 +12,8 @@ pub(super) fn judge(word: &str, distance: u8, text: &[u8]) -> Verdict {
     let distance = usize::from(distance);
     let mut mistakes = Mistakes::new(word);
     for (at, letter) in text.char_indices() {
-        mistakes.add(letter);
+        // A client's dictionary keeps its words as they were written.
+        letter.to_lowercase().for_each(|letter| mistakes.add(letter));
         if mistakes.least() > distance {
             return Verdict::NoneWith(at + letter.len_utf8());
         }
@@ -32,6 +33,7 @@ mod tests {
             ("rnus", 2, "runs", true),
             ("hello", 1, "ello", true),
             ("über", 1, "uber", true),
+            ("tooni", 1, "Toonif", true),
             ("hello", 1, "world", false),
         ] {
             let verdict = judge(word, distance, text.as_bytes());

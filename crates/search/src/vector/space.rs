@@ -30,7 +30,7 @@ struct Typed<N> {
     metric: Metric,
     rows: Rows<N>,
     /// Of each vector, where the angle counts. Vectors stay as they came, so they can be compared.
-    lengths: Vec<f32>,
+    lengths: Vec<f64>,
 }
 
 /// Room for the vectors of a field.
@@ -52,12 +52,12 @@ impl<N: Number> Typed<N> {
     }
 
     #[inline]
-    fn distance(&self, (a, a_length): (&[N], f32), (b, b_length): (&[N], f32)) -> f64 {
+    fn distance(&self, (a, a_length): (&[N], f64), (b, b_length): (&[N], f64)) -> f64 {
         match self.metric {
             Metric::L2 => N::square(a, b),
             Metric::InnerProduct => 1.0 - N::dot(a, b),
             Metric::Cosine => {
-                let lengths = f64::from(a_length) * f64::from(b_length);
+                let lengths = a_length * b_length;
                 // A vector without a direction is as far from all as one at a right angle.
                 if lengths == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / lengths }
             }
@@ -65,13 +65,13 @@ impl<N: Number> Typed<N> {
     }
 
     #[inline]
-    fn at(&self, row: u32) -> (&[N], f32) {
+    fn at(&self, row: u32) -> (&[N], f64) {
         (self.rows.row(row), self.lengths.get(row as usize).copied().unwrap_or_default())
     }
 }
 
-fn length<N: Number>(vector: &[N]) -> f32 {
-    N::dot(vector, vector).sqrt() as f32
+fn length<N: Number>(vector: &[N]) -> f64 {
+    N::dot(vector, vector).sqrt()
 }
 
 impl<N: Number> Space for Typed<N> {
@@ -89,7 +89,7 @@ impl<N: Number> Space for Typed<N> {
 struct Sought<'v, N: Number> {
     among: &'v Typed<N>,
     numbers: Cow<'v, [N]>,
-    length: f32,
+    length: f64,
 }
 
 impl<N: Number> Target for Sought<'_, N> {

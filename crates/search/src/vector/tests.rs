@@ -207,3 +207,16 @@ fn the_right_one_of_many_clusters_is_found() {
     let found = (100_000..100_300).filter(is_found).count();
     assert!(found >= 288, "{found} of 300");
 }
+
+#[test]
+fn angles_between_doubles_are_as_exact_as_these() {
+    let (algorithm, number) = (VectorAlgorithm::Flat, NumberType::Float64);
+    let options = VectorOptions { algorithm, number, dimensions: 2, metric: Metric::Cosine };
+    let mut field = VectorField::new(1, &options);
+    field.set(0, Some(&field.encode(&[0.1, 0.2])));
+    let wanted = Wanted::Nearest { count: 1, candidates: None };
+    let mut search = VectorSearch::new(&field.encode(&[0.1, 0.1]), wanted, Accepted::All);
+    assert!(search.run(&field, &mut 10));
+    let (_, distance) = search.found(&field)[0];
+    assert!((distance - (1.0 - 0.9f64.sqrt())).abs() < 1e-14, "{distance}");
+}
