@@ -11,7 +11,8 @@ use io_uring::types::BufRingEntry;
 pub(crate) const GROUP: u16 = 0;
 /// When more is received at once than they hold, the other sockets are read by system calls.
 const COUNT: u16 = 256;
-const BYTES: usize = 2 << 10;
+/// A pipeline of 64 short commands fits into one.
+const BYTES: usize = 4 << 10;
 /// The list of free buffers comes first: it has to begin a page.
 const LIST_BYTES: usize = COUNT as usize * size_of::<BufRingEntry>();
 const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
