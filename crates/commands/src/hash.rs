@@ -291,10 +291,11 @@ fn hgetall(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     call.reply.map(hash.len());
-    for (field, value) in hash.iter() {
+    // Not `for`: that would ask at each field which form the hash has, and whether fields end.
+    hash.iter().for_each(|(field, value)| {
         reply_item(call.reply, field);
         reply_item(call.reply, value);
-    }
+    });
     Ok(())
 }
 
@@ -313,9 +314,8 @@ fn reply_each(
     let key = call.key(1);
     let hash = call.db.hash(&key)?;
     call.reply.array(hash.map_or(0, HashView::len));
-    for pair in hash.into_iter().flat_map(HashView::iter) {
-        reply_item(call.reply, choose(pair));
-    }
+    let pairs = hash.into_iter().flat_map(HashView::iter);
+    pairs.for_each(|pair| reply_item(call.reply, choose(pair)));
     Ok(())
 }
 

@@ -258,8 +258,18 @@ impl Reply {
         self.buffer.splice(at.0..at.0, header);
     }
 
-    #[inline]
+    /// A line with a number. Most are the lengths of short strings, and are written in one piece.
+    #[inline(always)]
     fn prefixed(&mut self, kind: u8, number: i64) {
+        let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
+        match number {
+            0..10 => self.buffer.extend_from_slice(&[kind, ones, b'\r', b'\n']),
+            10..100 => self.buffer.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']),
+            _ => self.prefixed_long(kind, number),
+        }
+    }
+
+    fn prefixed_long(&mut self, kind: u8, number: i64) {
         let mut digits = itoa::Buffer::new();
         let text = digits.format(number).as_bytes();
         self.buffer.reserve(text.len() + 3);
@@ -304,6 +314,14 @@ mod tests {
         let mut reply = Reply::new(Vec::new(), protocol);
         write(&mut reply);
         String::from_utf8(reply.into_buffer()).unwrap()
+    }
+
+    #[test]
+    fn numbers_of_each_length_are_written() {
+        for number in (-300..1100).chain([i64::MIN, i64::MAX]) {
+            let text = written(Protocol::Resp2, |reply| reply.integer(number));
+            assert_eq!(text, format!(":{number}\r\n"));
+        }
     }
 
     #[test]

@@ -199,7 +199,7 @@ pub(crate) fn read(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
 }
 
 /// The bare element at `at` and where it ends.
-#[inline]
+#[inline(always)]
 pub(crate) fn read_bare(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     let code = bytes[at];
     // Short strings first: they are what lists and hashes are mostly made of.
@@ -207,6 +207,13 @@ pub(crate) fn read_bare(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
         let end = at + 1 + (code & 0x3f) as usize;
         return (Item::Bytes(&bytes[at + 1..end]), end);
     }
+    read_other(bytes, at)
+}
+
+/// The same for numbers and long strings.
+#[inline]
+fn read_other(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
+    let code = bytes[at];
     let (body, data) = body_at(bytes, at);
     let item = match code {
         0..=0x7f => Item::Int(i64::from(code)),
