@@ -76,7 +76,7 @@ fn bytes_come_back_in_order_while_small_and_large_messages_take_turns() {
             let (socket, mut client) = pair(&ring);
             let served = spawn_local(echo(socket, room));
             beside(move || {
-                let lens = [1, 2048, 2049, 100_000, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 8192, 3];
+                let lens = [1, 4096, 4097, 100_000, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 8192, 3];
                 for (seed, len) in lens.repeat(5).into_iter().enumerate() {
                     let (sent, mut back) = (pattern(len, seed), vec![0; len]);
                     client.write_all(&sent).unwrap();
