@@ -666,3 +666,10 @@ def test_the_later_of_max_and_limit_counts(node, steps, rows):
     create(node)
     fill(node, 20)
     assert len(node.call("FT.AGGREGATE", "books", "*", *steps.split())[1:]) == rows
+
+
+def test_a_path_needs_no_dot_behind_its_dollar(node):
+    node.call("JSON.SET", "one", "$", '{"t":"plain","$t":"odd","o":{"a":[1,2]}}')
+    node.call("FT.CREATE", "docs", "ON", "JSON", "SCHEMA", "$t", "AS", "t", "TAG", "$o.a[1]", "AS", "n", "NUMERIC")
+    assert found(node, "@t:{plain} @n:[2 2]", index="docs") == found(node, "*", index="docs") != []
+    assert found(node, "@t:{odd}", index="docs") == []

@@ -86,9 +86,18 @@ fn lend<'a>(item: &'a Item<'static>) -> Item<'a> {
     }
 }
 
+/// To `FT.*` the path `$name` means `$.name`, as in Redis. To `JSON.*` it is the member `$name`.
+pub(super) fn with_dot(path: &str) -> Cow<'_, str> {
+    match path.strip_prefix('$') {
+        Some(rest) if Path::is_legacy_text(path) => Cow::Owned(format!("$.{rest}")),
+        _ => Cow::Borrowed(path),
+    }
+}
+
 /// The places in a document that a path leads to. None if it is no path, or takes too long.
 pub(super) fn places<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
-    let path = std::str::from_utf8(path).ok().and_then(|path| Path::parse(path).ok());
+    let text = std::str::from_utf8(path).ok().map(with_dot);
+    let path = text.as_deref().and_then(|text| Path::parse(text).ok());
     let found = path.and_then(|path| path.find(document).ok()).unwrap_or_default();
     found.into_iter().map(|place| document.at(place)).collect()
 }

@@ -12,6 +12,7 @@ use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
 
+use super::super::copied::with_dot;
 use super::super::execution::refusal;
 use super::super::stored::Change;
 use super::questions::DropDocuments;
@@ -76,7 +77,7 @@ fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchEr
     }
     for field in fields {
         let text = String::from_utf8_lossy(&field.source);
-        if let Err(error) = Path::parse(&text) {
+        if let Err(error) = Path::parse(&with_dot(&text)) {
             let name = String::from_utf8_lossy(&field.name);
             return Err(SearchError::new(format!(
                 "Invalid JSONPath '{text}' in attribute '{name}' in index: {error}"
