@@ -26,8 +26,8 @@ def main() -> None:
     writes = batches(0, KEYS, "", 1)
     with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder:
         servers = {name: process.start() for name, process in cpu.servers(folder).items() if name in SERVERS}
-        rate = min(measure(server, trial, 0, writes, 0)[0][0] for server in servers.values()) / 2
-        rounds = [{name: measure(server, chosen, rate, writes, 0)[1] for name, server in servers.items()}
+        rate = min(measure(server, trial, 0, writes, 0)[0] for server in servers.values()) / 2
+        rounds = [{name: measure(server, chosen, rate, writes, 0)[-3:] for name, server in servers.items()}
                   for _ in range(chosen.rounds)]
         print(f"{rate:.0f} writes a second\n{'':10}{'median':>8}{'p99':>8}{'p99.9':>8}")
         for name, server in servers.items():
