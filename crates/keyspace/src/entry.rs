@@ -2,18 +2,27 @@
 //!
 //! ```text
 //! byte 0     shape: what the value is, whether there is an expiry, whether the key is long, whether
-//!            a string is told under another encoding than its text would have
+//!            a string is told under another encoding than its text would have, whether the entry is compact
 //!      1..4  when it was last used, in seconds modulo 2^24
 //!      4..6  length of the key, if it is not long
 //!      6..8  length of the value, if it is inline
 //!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | array, document or buffer 24] key [inline value]
 //! ```
 //!
-//! A key of 16 bytes with a string of 32 takes 56 bytes. Everything before the key is aligned to 8.
+//! Everything before the key is aligned to 8. But short strings are *compact*: aligned to 2, and with a byte for each length.
+//!
+//! ```text
+//! byte 4     length of the key
+//!      5     length of the value
+//!      6..   [expiry: 8] key value
+//! ```
+//!
+//! A key of 16 bytes with a string of 32 takes 54 bytes.
 //! The size of the allocation follows from the header, so nothing is stored for it.
 #![allow(unsafe_code)]
 
 mod collection;
+mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -30,19 +39,14 @@ use crate::table::Thin;
 use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
 
 pub(crate) use collection::{Collection, Own, collection_at};
+pub(crate) use shape::round_up;
+use shape::{
+    ALIGN, HEADER, SHAPE_COMPACT, SHAPE_EXPIRY, SHAPE_KIND, SHAPE_LONG_KEY, SHAPE_ODD,
+    expiry_offset, payload_offset,
+};
 
 /// Longer strings get a buffer of their own.
 const INLINE_MAX: usize = 1024;
-const HEADER: usize = 8;
-
-const SHAPE_KIND: u8 = 0b1111;
-const SHAPE_EXPIRY: u8 = 0b1_0000;
-const SHAPE_LONG_KEY: u8 = 0b10_0000;
-/// `OBJECT ENCODING` tells how a string came to be, as in Redis: inline bytes with this mark were
-/// edited (`raw`), an integer with it was computed as a text (`embstr`).
-const SHAPE_ODD: u8 = 0b100_0000;
-/// Shapes that differ in where things lie.
-const SHAPES: usize = 64;
 
 const INT: u8 = 0;
 const INLINE: u8 = 1;
@@ -59,35 +63,8 @@ const JSON: u8 = 11;
 const SERIES: u8 = 12;
 const SUGGESTIONS: u8 = 13;
 
-/// Marks, in an entry's number, that it has an expiry. Free because entries are aligned to 8.
+/// Marks, in an entry's number, that it has an expiry. Free because entries are aligned to 2 at least.
 pub(crate) const VOLATILE: u64 = 1;
-const ALIGN: usize = 8;
-
-const fn long_key_bytes(shape: u8) -> usize {
-    if shape & SHAPE_LONG_KEY != 0 { 8 } else { 0 }
-}
-
-const fn payload_offset(shape: u8) -> usize {
-    HEADER + long_key_bytes(shape) + if shape & SHAPE_EXPIRY != 0 { 8 } else { 0 }
-}
-
-/// Where the key begins, by shape.
-const KEY_OFFSETS: [u8; SHAPES] = {
-    let mut offsets = [0; SHAPES];
-    let mut shape = 0;
-    while shape < SHAPES {
-        let payload = match shape as u8 & SHAPE_KIND {
-            INLINE => 0,
-            BUFFER => size_of::<Vec<u8>>(),
-            ARRAY => size_of::<Array>(),
-            JSON => size_of::<Document>(),
-            _ => 8,
-        };
-        offsets[shape] = (payload_offset(shape as u8) + payload) as u8;
-        shape += 1;
-    }
-    offsets
-};
 
 // What lies in an entry by value is small, aligned as entries are, and mostly of one size.
 const _: () = assert!(
@@ -104,12 +81,6 @@ const _: () = assert!(
         && align_of::<SortedSet>() <= ALIGN
         && align_of::<List>() <= ALIGN
 );
-
-/// Rounds up to the allocator's class: steps of 8 up to 128, then four for each doubling.
-pub(crate) const fn round_up(bytes: usize) -> usize {
-    let step = if bytes <= 128 { 8 } else { 1 << ((bytes - 1).ilog2() - 2) };
-    bytes.div_ceil(step) * step
-}
 
 /// What a new entry shall hold.
 pub(crate) enum Payload<'a> {
@@ -174,12 +145,13 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// The marks of its shape.
-    fn marks(&self) -> u8 {
-        match self {
-            Payload::IntText(_) | Payload::Edited(_) => SHAPE_ODD,
-            _ => 0,
-        }
+    /// The shape of an entry that holds it.
+    #[inline]
+    fn shape(&self, key_len: usize, expires_at: Option<UnixMillis>) -> u8 {
+        let odd =
+            if matches!(self, Payload::IntText(_) | Payload::Edited(_)) { SHAPE_ODD } else { 0 };
+        let expiry = if expires_at.is_some() { SHAPE_EXPIRY } else { 0 };
+        shape::fit(self.kind() | odd | expiry, key_len, self.inline_len())
     }
 
     fn inline_len(&self) -> usize {
@@ -250,7 +222,15 @@ impl<'a> EntryView<'a> {
     }
 
     #[inline]
+    fn is_compact(self) -> bool {
+        self.shape() & SHAPE_COMPACT != 0
+    }
+
+    #[inline]
     fn key_len(self) -> usize {
+        if self.is_compact() {
+            return usize::from(self.byte(4));
+        }
         if self.shape() & SHAPE_LONG_KEY == 0 {
             return self.half(4);
         }
@@ -260,12 +240,31 @@ impl<'a> EntryView<'a> {
 
     #[inline]
     fn key_offset(self) -> usize {
-        usize::from(KEY_OFFSETS[usize::from(self.shape()) % SHAPES])
+        shape::key_offset(self.shape())
     }
 
     #[inline]
     fn inline_len(self) -> usize {
-        self.half(6)
+        if self.is_compact() { usize::from(self.byte(5)) } else { self.half(6) }
+    }
+
+    /// # Safety
+    /// The entry is lent exclusively, and its allocation is the one for a value of this length.
+    #[inline]
+    unsafe fn set_inline_len(self, len: usize) {
+        // SAFETY (twice): the shape has the length there, aligned.
+        if self.is_compact() {
+            unsafe { self.at::<u8>(5).write(len as u8) };
+        } else {
+            unsafe { self.at::<u16>(6).write(len as u16) };
+        }
+    }
+
+    /// Whether the allocation can hold this shape and length instead, with the key where it is.
+    #[inline]
+    fn can_become(self, shape: u8, inline_len: usize) -> bool {
+        shape::key_offset(shape) == self.key_offset()
+            && shape::layout(shape, self.key_len(), inline_len) == self.layout()
     }
 
     /// The key.
@@ -281,9 +280,8 @@ impl<'a> EntryView<'a> {
         if self.shape() & SHAPE_EXPIRY == 0 {
             return None;
         }
-        let offset = HEADER + long_key_bytes(self.shape());
-        // SAFETY: this shape has an expiry there, aligned.
-        Some(UnixMillis(unsafe { *self.at::<i64>(offset) }))
+        // SAFETY: this shape has an expiry there.
+        Some(UnixMillis(unsafe { self.at::<i64>(expiry_offset(self.shape())).read_unaligned() }))
     }
 
     /// The earliest end of a field, if it holds a hash with such fields.
@@ -391,15 +389,15 @@ impl<'a> EntryView<'a> {
         u32::from_le_bytes([self.byte(1), self.byte(2), self.byte(3), 0])
     }
 
-    /// Bytes of its allocation.
-    fn size(self) -> usize {
-        round_up(self.key_offset() + self.key_len() + self.inline_len())
+    #[inline]
+    fn layout(self) -> Layout {
+        shape::layout(self.shape(), self.key_len(), self.inline_len())
     }
 
     /// Bytes that it occupies with everything behind it.
     #[inline]
     pub(crate) fn memory(self) -> usize {
-        if self.kind_code() <= INLINE { self.size() } else { self.size() + self.memory_behind() }
+        self.layout().size() + if self.kind_code() <= INLINE { 0 } else { self.memory_behind() }
     }
 
     /// Bytes behind the entry's own allocation.
@@ -446,12 +444,8 @@ impl Entry {
         expires_at: Option<UnixMillis>,
         access: u32,
     ) -> Entry {
-        let mut shape = payload.kind() | payload.marks();
-        shape |= if expires_at.is_some() { SHAPE_EXPIRY } else { 0 };
-        shape |= if key.len() > usize::from(u16::MAX) { SHAPE_LONG_KEY } else { 0 };
-        let inline = payload.inline_len();
-        let key_offset = usize::from(KEY_OFFSETS[usize::from(shape) % SHAPES]);
-        let layout = Self::layout(round_up(key_offset + key.len() + inline));
+        let (shape, inline) = (payload.shape(key.len(), expires_at), payload.inline_len());
+        let layout = shape::layout(shape, key.len(), inline);
         // SAFETY: the layout's size is at least the header's.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
         let entry = Entry(at);
@@ -460,21 +454,21 @@ impl Entry {
         // here; fields are aligned as the layout at the top shows.
         unsafe {
             view.at::<u8>(0).write(shape);
-            view.at::<u16>(4).write(key.len() as u16);
-            view.at::<u16>(6).write(inline as u16);
+            if view.is_compact() {
+                view.at::<u8>(4).write(key.len() as u8);
+            } else {
+                view.at::<u16>(4).write(key.len() as u16);
+            }
+            view.set_inline_len(inline);
             if shape & SHAPE_LONG_KEY != 0 {
                 view.at::<usize>(HEADER).write(key.len());
             }
-            std::ptr::copy_nonoverlapping(key.as_ptr(), view.at(key_offset), key.len());
+            std::ptr::copy_nonoverlapping(key.as_ptr(), view.at(view.key_offset()), key.len());
         }
         entry.write_access(access);
         entry.write_expiry(expires_at);
         entry.write_payload(payload);
         entry
-    }
-
-    fn layout(bytes: usize) -> Layout {
-        Layout::from_size_align(bytes, ALIGN).expect("an entry's size is within an address space")
     }
 
     /// Lends it.
@@ -494,8 +488,8 @@ impl Entry {
         let view = self.view();
         if let Some(at) = expires_at {
             assert!(view.shape() & SHAPE_EXPIRY != 0, "an entry without room for an expiry");
-            // SAFETY: this shape has an expiry there, aligned.
-            unsafe { view.at::<i64>(HEADER + long_key_bytes(view.shape())).write(at.0) };
+            // SAFETY: this shape has an expiry there.
+            unsafe { view.at::<i64>(expiry_offset(view.shape())).write_unaligned(at.0) };
         }
     }
 
@@ -575,7 +569,7 @@ impl Entry {
     /// # Safety
     /// The payload has been taken out.
     unsafe fn free(self) {
-        let layout = Self::layout(self.view().size());
+        let layout = self.view().layout();
         let at = self.0;
         std::mem::forget(self);
         // SAFETY: the header still says how large the allocation is.
@@ -619,7 +613,9 @@ impl Entry {
             Payload::Int(value) if view.is_integer() => Self::set_integer(view, *value),
             Payload::Bytes(bytes) if view.kind_code() == INLINE && bytes.len() <= INLINE_MAX => {
                 let begin = view.key_offset() + view.key_len();
-                if bytes.len() != view.inline_len() && round_up(begin + bytes.len()) != view.size()
+                let len = bytes.len();
+                if len != view.inline_len()
+                    && !view.can_become(shape::fit(view.shape(), view.key_len(), len), len)
                 {
                     return false;
                 }
@@ -627,7 +623,7 @@ impl Entry {
                 // SAFETY: the allocation has room for an inline value of this length behind the key,
                 // and nothing else refers to it now.
                 unsafe {
-                    view.at::<u16>(6).write(bytes.len() as u16);
+                    view.set_inline_len(len);
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), view.at(begin), bytes.len());
                 }
             }
@@ -657,16 +653,8 @@ impl Entry {
         access: u32,
     ) -> Entry {
         let view = self.view();
-        let shape = payload.kind()
-            | payload.marks()
-            | if expires_at.is_some() { SHAPE_EXPIRY } else { 0 }
-            | view.shape() & SHAPE_LONG_KEY;
-        let inline = payload.inline_len();
-        let key_offset = usize::from(KEY_OFFSETS[usize::from(shape) % SHAPES]);
-        // The key must not move: shapes that put it elsewhere are written anew.
-        if key_offset != view.key_offset()
-            || round_up(key_offset + view.key_len() + inline) != view.size()
-        {
+        let (shape, inline) = (payload.shape(view.key_len(), expires_at), payload.inline_len());
+        if !view.can_become(shape, inline) {
             return Entry::new(view.key(), payload, expires_at, access);
         }
         // SAFETY: the payload is dropped here and written anew below; in between nothing panics.
@@ -674,7 +662,7 @@ impl Entry {
         // SAFETY: header fields; the size that they tell stays the same, checked above.
         unsafe {
             view.at::<u8>(0).write(shape);
-            view.at::<u16>(6).write(inline as u16);
+            view.set_inline_len(inline);
         }
         self.write_access(access);
         self.write_expiry(expires_at);
@@ -741,7 +729,7 @@ impl Entry {
 impl Entry {
     #[inline]
     unsafe fn view_of<'a>(raw: u64) -> EntryView<'a> {
-        let address = (raw & !(ALIGN as u64 - 1)) as usize;
+        let address = (raw & !VOLATILE) as usize;
         let at = std::ptr::with_exposed_provenance_mut(address);
         // SAFETY: entries are never at address zero.
         EntryView { at: unsafe { NonNull::new_unchecked(at) }, lent: PhantomData }
@@ -782,7 +770,7 @@ unsafe impl Thin for Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let layout = Self::layout(self.view().size());
+        let layout = self.view().layout();
         // SAFETY: the payload is dropped once, then the allocation is freed with its size.
         unsafe {
             drop(self.read_payload());
@@ -804,9 +792,38 @@ mod tests {
     }
 
     #[test]
-    fn a_short_pair_takes_56_bytes() {
-        let entry = Entry::new(&[b'k'; 16], Payload::Bytes(&[b'v'; 32]), None, 0);
-        assert_eq!(entry.view().memory(), 56);
+    fn short_pairs_take_six_bytes_more_than_their_texts() {
+        let ends = Some(UnixMillis(5));
+        for (key, value, end, want) in [
+            (16, 32, None, 54),
+            (16, 33, None, 56),
+            (16, 32, ends, 62),
+            (0, 0, None, 6),
+            (22, 100, None, 128),
+            (22, 101, None, 160),
+            (22, 93, ends, 160),
+        ] {
+            let entry = Entry::new(&vec![b'k'; key], Payload::Bytes(&vec![b'v'; value]), end, 0);
+            assert_eq!(entry.view().memory(), want, "{key} and {value} bytes");
+        }
+    }
+
+    #[test]
+    fn a_string_of_any_length_is_overwritten_by_one_of_any_other() {
+        let lengths = || (0..=150).step_by(if cfg!(miri) { 37 } else { 1 });
+        for end in [None, Some(UnixMillis(5))] {
+            for (old, new) in lengths().flat_map(|old| lengths().map(move |new| (old, new))) {
+                let (old, new) = (vec![b'a'; old], vec![b'b'; new]);
+                let mut entry = Entry::new(b"key", Payload::Bytes(&old), end, 0);
+                if !Entry::overwrite(entry.view(), &Payload::Bytes(&new)) {
+                    entry = entry.with_payload(Payload::Bytes(&new), end, 0);
+                }
+                let (view, fresh) =
+                    (entry.view(), Entry::new(b"key", Payload::Bytes(&new), end, 0));
+                assert_eq!((view.key(), text(view), view.expires_at()), (&b"key"[..], new, end));
+                assert_eq!(view.layout(), fresh.view().layout());
+            }
+        }
     }
 
     #[test]
@@ -883,9 +900,9 @@ mod tests {
     fn an_overwrite_of_the_same_class_stays_in_place() {
         let entry = Entry::new(b"key", Payload::Bytes(&[b'a'; 40]), None, 0);
         let at = entry.0;
-        let entry = entry.with_payload(Payload::Bytes(&[b'b'; 43]), None, 0);
+        let entry = entry.with_payload(Payload::Bytes(&[b'b'; 41]), None, 0);
         assert_eq!(entry.0, at);
-        assert_eq!(text(entry.view()), [b'b'; 43]);
+        assert_eq!(text(entry.view()), [b'b'; 41]);
         let entry = entry.with_payload(Payload::Bytes(&[b'c'; 64]), None, 0);
         assert_eq!(text(entry.view()), [b'c'; 64]);
     }

@@ -21,8 +21,8 @@ impl FreeList {
     /// The piece is free, and in no list.
     #[inline]
     pub(crate) unsafe fn push(&mut self, piece: NonNull<u8>) {
-        // SAFETY: every piece has room for an address, aligned.
-        unsafe { piece.cast().write(self.first) };
+        // SAFETY: every piece has room for an address.
+        unsafe { piece.cast().write_unaligned(self.first) };
         self.first = Some(piece);
         self.len += 1;
     }
@@ -31,7 +31,7 @@ impl FreeList {
     pub(crate) fn pop(&mut self) -> Option<NonNull<u8>> {
         let piece = self.first?;
         // SAFETY: `push` has written it, and nobody uses a piece that is in a list.
-        self.first = unsafe { piece.cast().read() };
+        self.first = unsafe { piece.cast().read_unaligned() };
         self.len -= 1;
         Some(piece)
     }

@@ -39,12 +39,14 @@ impl Drop for Filled {
 }
 
 #[test]
-fn sizes_go_in_steps_of_eight() {
+fn sizes_go_in_steps_of_eight_or_two() {
     let bytes =
         |size, align| Class::of(Layout::from_size_align(size, align).unwrap()).map(Class::bytes);
     for (why, size, align, want) in [
         ("the smallest", 1, 1, Some(8)),
-        ("an entry of 16 and 32 bytes", 56, 8, Some(56)),
+        ("an entry of 16 and 32 bytes", 54, 2, Some(54)),
+        ("as many bytes", 54, 1, Some(56)),
+        ("too small for an address", 6, 2, Some(8)),
         ("a little more", 65, 1, Some(72)),
         ("aligned to 16", 24, 16, Some(32)),
         ("a group of a table", 64, 64, Some(64)),
@@ -60,7 +62,8 @@ fn sizes_go_in_steps_of_eight() {
 #[test]
 fn pieces_are_aligned_and_do_not_overlap() {
     let _alone = ALONE.lock().unwrap();
-    let layouts = (1..=BYTES_MAX).flat_map(|bytes| [1, 8, 16, 32, 64].map(|align| (bytes, align)));
+    let layouts =
+        (1..=BYTES_MAX).flat_map(|bytes| [1, 2, 4, 8, 16, 32, 64].map(|align| (bytes, align)));
     let kept: Vec<Filled> = (layouts.cycle().take(100_000).enumerate())
         .map(|(number, (bytes, align))| Filled::new(bytes, align, number as u8))
         .collect();

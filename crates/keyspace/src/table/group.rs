@@ -1,26 +1,35 @@
-//! A group: one cache line with eight entries, their tags, a link and a stamp.
+//! A group: the entries of one home. The first eight lie in one cache line, the others in its overflow.
 //!
 //! ```text
 //! byte  0..8   tags: 0 = empty, else from the hash's high bits
 //!       8..56  eight references of 48 bits
-//!      56..62  link to the next group of the chain, 48 bits, 0 = none
-//!      62..64  stamp (of the chain, kept in its first group)
+//!      56..62  address of the overflow, 48 bits, 0 = none
+//!      62..64  stamp
 //! ```
+//!
+//! The overflow is an array of exactly as many words as it has entries. So an entry costs eight bytes wherever it is.
+//!
+//! **Invariant:** positions are used from the first on, without holes.
+#![allow(unsafe_code)]
 
-/// Entries in a group.
+use std::ptr;
+
+/// Entries in a group's own line.
 pub(super) const WIDTH: usize = 8;
 
 /// References fit 48 bits: user addresses of every 64-bit system we run on.
 const REF_MASK: u64 = (1 << 48) - 1;
 const LOW_BITS: u64 = 0x0101_0101_0101_0101;
 const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
+/// Marks the last word of an overflow.
+const LAST: u64 = 1 << 48;
 
-#[derive(Clone)]
+/// A group owns its overflow, but has no `Drop`: it lies in memory that tables manage. They call [`Group::drain`].
 #[repr(C, align(64))]
 pub(super) struct Group {
     tags: [u8; WIDTH],
     refs: [[u8; 6]; WIDTH],
-    /// Link in the low 48 bits, stamp in the high 16, little endian.
+    /// The overflow's address in the low 48 bits, the stamp in the high 16, little endian.
     tail: [u8; 8],
 }
 
@@ -32,7 +41,29 @@ pub(super) fn tag_of(hash: u64) -> u8 {
     ((hash >> 56) as u8).max(1)
 }
 
-/// Positions in a group, as bits 7, 15, 23… of a word.
+/// An entry as a group has it: the tag in the high byte, the reference in the low 48 bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Tagged(u64);
+
+impl Tagged {
+    #[inline]
+    pub(super) fn new(tag: u8, raw: u64) -> Tagged {
+        assert!(raw & !REF_MASK == 0, "a reference of more than 48 bits: {raw:#x}");
+        Tagged(u64::from(tag) << 56 | raw)
+    }
+
+    #[inline]
+    fn tag(self) -> u8 {
+        (self.0 >> 56) as u8
+    }
+
+    #[inline]
+    pub(super) fn raw(self) -> u64 {
+        self.0 & REF_MASK
+    }
+}
+
+/// Positions in a line, as bits 7, 15, 23… of a word.
 #[derive(Clone, Copy)]
 pub(super) struct Positions(u64);
 
@@ -53,72 +84,158 @@ impl Iterator for Positions {
 impl Group {
     pub(super) const EMPTY: Group = Group { tags: [0; WIDTH], refs: [[0; 6]; WIDTH], tail: [0; 8] };
 
-    #[inline]
-    fn tag_word(&self) -> u64 {
-        u64::from_le_bytes(self.tags)
-    }
-
-    /// Positions that may hold this tag: all that do, and rarely one that does not.
+    /// Positions of the line that may hold this tag: all that do, and rarely one that does not.
     #[inline]
     pub(super) fn candidates(&self, tag: u8) -> Positions {
-        let differing = self.tag_word() ^ (LOW_BITS * u64::from(tag));
+        let differing = u64::from_le_bytes(self.tags) ^ (LOW_BITS * u64::from(tag));
         Positions(differing.wrapping_sub(LOW_BITS) & !differing & HIGH_BITS)
     }
 
-    /// Exactly the positions in use.
+    /// How many entries the line has.
     #[inline]
-    pub(super) fn occupied(&self) -> Positions {
-        let tags = self.tag_word();
-        Positions((((tags & !HIGH_BITS) + !HIGH_BITS) | tags) & HIGH_BITS)
+    fn line_len(&self) -> usize {
+        WIDTH - u64::from_le_bytes(self.tags).leading_zeros() as usize / 8
     }
 
+    /// The reference at a position of the line.
     #[inline]
-    pub(super) fn len(&self) -> usize {
-        self.occupied().0.count_ones() as usize
-    }
-
-    /// The first free position.
-    #[inline]
-    pub(super) fn vacancy(&self) -> Option<usize> {
-        Positions(!self.occupied().0 & HIGH_BITS).next()
-    }
-
-    #[inline]
-    pub(super) fn tag(&self, position: usize) -> u8 {
-        self.tags[position]
-    }
-
-    #[inline]
-    pub(super) fn raw(&self, position: usize) -> u64 {
+    pub(super) fn line_raw(&self, position: usize) -> u64 {
         let bytes = &self.refs[position];
         let low = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         let high = u16::from_le_bytes([bytes[4], bytes[5]]);
         u64::from(low) | u64::from(high) << 32
     }
 
+    /// The references in the line.
+    pub(super) fn line_raws(&self) -> impl Iterator<Item = u64> {
+        (0..self.line_len()).map(|position| self.line_raw(position))
+    }
+
+    /// The references in the overflow.
+    pub(super) fn overflow_raws(&self) -> impl Iterator<Item = u64> {
+        Entries { position: WIDTH, ..self.entries() }.map(Tagged::raw)
+    }
+
+    /// A copy without the overflow.
+    pub(super) fn copy_line(&self) -> Group {
+        Group { tags: self.tags, refs: self.refs, tail: [0; 8] }
+    }
+
+    /// All entries, by position.
     #[inline]
-    pub(super) fn put(&mut self, position: usize, tag: u8, raw: u64) {
-        assert!(raw & !REF_MASK == 0, "a reference of more than 48 bits: {raw:#x}");
-        self.tags[position] = tag;
-        self.refs[position].copy_from_slice(&raw.to_le_bytes()[..6]);
+    pub(super) fn entries(&self) -> Entries<'_> {
+        Entries { group: self, position: 0, word: self.overflow() }
+    }
+
+    /// Position and reference of the first entry with this tag that is the one that is meant.
+    #[inline]
+    pub(super) fn find(&self, tag: u8, is_meant: impl Fn(u64) -> bool) -> Option<(usize, u64)> {
+        for position in self.candidates(tag) {
+            // A candidate may be a false one next to a real one, even an empty position.
+            if self.tags[position] == tag && is_meant(self.line_raw(position)) {
+                return Some((position, self.line_raw(position)));
+            }
+        }
+        (WIDTH..)
+            .zip(Entries { position: WIDTH, ..self.entries() })
+            .find(|(_, entry)| entry.tag() == tag && is_meant(entry.raw()))
+            .map(|(position, entry)| (position, entry.raw()))
+    }
+
+    /// Puts another entry in the place of one.
+    ///
+    /// # Safety
+    /// The position is in use.
+    #[inline]
+    pub(super) unsafe fn set(&mut self, position: usize, entry: Tagged) {
+        if position < WIDTH {
+            return self.set_in_line(position, entry);
+        }
+        // SAFETY: the overflow has this position, and is ours.
+        let word = unsafe { &mut *self.overflow().add(position - WIDTH) };
+        *word = *word & LAST | entry.0;
     }
 
     #[inline]
-    pub(super) fn clear(&mut self, position: usize) {
-        self.tags[position] = 0;
+    fn set_in_line(&mut self, position: usize, entry: Tagged) {
+        self.tags[position] = entry.tag();
+        self.refs[position].copy_from_slice(&entry.0.to_le_bytes()[..6]);
+    }
+
+    /// Adds an entry behind the others. True if it went to the overflow.
+    #[inline]
+    pub(super) fn push(&mut self, entry: Tagged) -> bool {
+        let len = self.line_len();
+        if len < WIDTH {
+            self.set_in_line(len, entry);
+            return false;
+        }
+        let mut words = self.take_overflow();
+        words.reserve_exact(1);
+        words.push(entry.0);
+        self.put_overflow(words);
+        true
+    }
+
+    /// Removes an entry; the last one takes its position. True if the overflow has become shorter.
+    pub(super) fn swap_remove(&mut self, position: usize) -> bool {
+        let mut words = self.take_overflow();
+        let Some(last) = words.pop() else {
+            let last = self.line_len() - 1;
+            assert!(position <= last, "position {position} is not in use");
+            (self.tags[position], self.refs[position]) = (self.tags[last], self.refs[last]);
+            self.tags[last] = 0;
+            return false;
+        };
+        match position.checked_sub(WIDTH) {
+            None => self.set_in_line(position, Tagged(last)),
+            Some(at) if at == words.len() => {}
+            Some(at) => words[at] = last,
+        }
+        self.put_overflow(words);
+        true
+    }
+
+    /// Takes all entries out, and tells how many of them were in the overflow. The stamp stays.
+    pub(super) fn drain(&mut self) -> (usize, impl Iterator<Item = Tagged> + use<>) {
+        let (line, words) = (self.copy_line(), self.take_overflow());
+        self.tags = [0; WIDTH];
+        let first = (0..line.line_len()).map(move |position| line.line_entry(position));
+        (words.len(), first.chain(words.into_iter().map(Tagged)))
     }
 
     #[inline]
-    pub(super) fn link(&self) -> *mut Group {
-        let address = u64::from_le_bytes(self.tail) & REF_MASK;
-        std::ptr::with_exposed_provenance_mut(address as usize)
+    fn line_entry(&self, position: usize) -> Tagged {
+        Tagged(u64::from(self.tags[position]) << 56 | self.line_raw(position))
     }
 
-    pub(super) fn set_link(&mut self, link: *mut Group) {
-        let address = link.expose_provenance() as u64;
+    /// Where the overflow is; null if there is none.
+    #[inline]
+    pub(super) fn overflow(&self) -> *mut u64 {
+        ptr::with_exposed_provenance_mut((u64::from_le_bytes(self.tail) & REF_MASK) as usize)
+    }
+
+    /// The overflow's words without their mark. The group has none afterwards.
+    fn take_overflow(&mut self) -> Vec<u64> {
+        let len = self.overflow_raws().count();
+        if len == 0 {
+            return Vec::new();
+        }
+        // SAFETY: `put_overflow` made it of a box of so many words, and the group forgets it here.
+        let mut words =
+            unsafe { Box::from_raw(ptr::slice_from_raw_parts_mut(self.overflow(), len)) };
+        self.tail[..6].fill(0);
+        words[len - 1] &= !LAST;
+        words.into_vec()
+    }
+
+    /// Gives an overflow to a group that has none.
+    fn put_overflow(&mut self, mut words: Vec<u64>) {
+        let Some(last) = words.last_mut() else { return };
+        *last |= LAST;
+        let address = Box::into_raw(words.into_boxed_slice()).expose_provenance() as u64;
         assert!(address & !REF_MASK == 0, "an address of more than 48 bits: {address:#x}");
-        let stamp = u64::from_le_bytes(self.tail) & !REF_MASK;
-        self.tail = (address | stamp).to_le_bytes();
+        self.tail[..6].copy_from_slice(&address.to_le_bytes()[..6]);
     }
 
     #[inline]
@@ -132,32 +249,65 @@ impl Group {
     }
 }
 
+/// The entries of a group.
+pub(super) struct Entries<'a> {
+    group: &'a Group,
+    /// The next one of the line.
+    position: usize,
+    /// The next one of the overflow; null if there is none.
+    word: *const u64,
+}
+
+impl Iterator for Entries<'_> {
+    type Item = Tagged;
+
+    #[inline]
+    fn next(&mut self) -> Option<Tagged> {
+        if self.position < WIDTH && self.group.tags[self.position] != 0 {
+            self.position += 1;
+            return Some(self.group.line_entry(self.position - 1));
+        }
+        // SAFETY: the group is lent, so its overflow lives; it goes on up to the marked word.
+        let word = *unsafe { self.word.as_ref() }?;
+        self.word = if word & LAST == 0 { self.word.wrapping_add(1) } else { ptr::null() };
+        Some(Tagged(word & !LAST))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn entry(number: usize) -> Tagged {
+        Tagged::new([1, 0x80, 0xff, 2, 1, 0x7f, 0x81][number % 7], 1 << 47 | number as u64)
+    }
+
     #[test]
-    fn positions_are_what_was_put() {
-        let mut group = Group::EMPTY;
-        group.set_stamp(0xabcd);
-        for position in 0..WIDTH {
-            assert_eq!(group.vacancy(), Some(position));
-            group.put(
-                position,
-                [1, 0x80, 0xff, 2, 1, 0x7f, 0x81, 3][position],
-                1 << 40 | position as u64,
-            );
+    fn a_group_is_a_list_in_its_line_and_beyond() {
+        for len in 1..=20 {
+            for removed in 0..len {
+                let (mut group, mut want) = (Group::EMPTY, Vec::new());
+                group.set_stamp(0xabcd);
+                for number in 0..len {
+                    assert_eq!(group.push(entry(number)), number >= WIDTH);
+                    want.push(entry(number));
+                }
+                // SAFETY: the position is in use.
+                unsafe { group.set(len - 1, entry(99)) };
+                want[len - 1] = entry(99);
+                assert_eq!(group.swap_remove(removed), len > WIDTH);
+                let gone = want.swap_remove(removed);
+                assert_eq!(group.find(gone.tag(), |raw| raw == gone.raw()), None);
+                for (position, entry) in want.iter().enumerate() {
+                    let found = group.find(entry.tag(), |raw| raw == entry.raw());
+                    assert_eq!(found, Some((position, entry.raw())));
+                }
+                assert_eq!(group.entries().collect::<Vec<_>>(), want);
+                let (in_overflow, drained) = group.drain();
+                assert_eq!(in_overflow, want.len().saturating_sub(WIDTH));
+                assert_eq!(drained.collect::<Vec<_>>(), want);
+                assert_eq!((group.entries().count(), group.stamp()), (0, 0xabcd));
+            }
         }
-        assert_eq!(group.vacancy(), None);
-        assert_eq!(group.len(), 8);
-        for position in 0..WIDTH {
-            assert!(group.candidates(group.tag(position)).any(|found| found == position));
-            assert_eq!(group.raw(position), 1 << 40 | position as u64);
-        }
-        group.clear(3);
-        assert_eq!(group.vacancy(), Some(3));
-        assert_eq!(group.occupied().collect::<Vec<_>>(), [0, 1, 2, 4, 5, 6, 7]);
-        assert_eq!(group.stamp(), 0xabcd, "entries do not touch the stamp");
-        assert!(group.link().is_null());
     }
 }

@@ -1,11 +1,8 @@
 //! The table under everything: groups of eight entries, linear hashing, growth a group at a time.
 //!
-//! A hash's low bits choose the *home*, a chain of groups of which the first lies in the table's
-//! array and the rest are on the heap. When there are more entries than eight for each home, one home is
-//! split into two; when there are few, the last is merged back. So nothing is ever rehashed at once, and
-//! a home's number says exactly which hashes it holds, which is what scans and snapshots rely on.
-//!
-//! **Invariant:** a chain has no empty overflow group, and holes only in its last group.
+//! A hash's low bits choose the *home*, a group in the table's array. When there are more entries than eight for each
+//! home, one home is split into two; when there are few, the last is merged back. So nothing is ever rehashed at once,
+//! and a home's number says exactly which hashes it holds, which is what scans and snapshots rely on.
 #![allow(unsafe_code)]
 
 mod group;
@@ -15,7 +12,7 @@ use std::marker::PhantomData;
 
 use slotward_types::prefetch;
 
-use self::group::{Group, WIDTH, tag_of};
+use self::group::{Entries, Group, Tagged, WIDTH, tag_of};
 use self::root::Root;
 use crate::hash::hash_bytes;
 
@@ -74,7 +71,7 @@ pub(crate) fn home_of(homes: u32, hash: u64) -> Home {
     if home < homes { home } else { home & (mask >> 1) }
 }
 
-/// Where the first group of a hash's home lies in an array of homes, to be prefetched.
+/// Where the group of a hash's home lies in an array of homes, to be prefetched.
 #[inline]
 pub(crate) fn head_address(groups: *const u8, homes: u32, hash: u64) -> *const u8 {
     groups.wrapping_add(home_of(homes, hash) as usize * size_of::<Group>())
@@ -86,6 +83,7 @@ pub(crate) struct Table<E: Thin> {
     seed: u64,
     len: usize,
     homes: u32,
+    /// Entries in the overflows of all groups.
     overflows: u32,
     entries: PhantomData<E>,
 }
@@ -123,36 +121,35 @@ impl<E: Thin> Table<E> {
 
     /// Bytes of the groups (not of the entries). O(1).
     pub(crate) fn heap_bytes(&self) -> usize {
-        Root::heap_bytes(self.homes) + self.overflows as usize * size_of::<Group>()
+        Root::heap_bytes(self.homes) + self.overflows as usize * size_of::<Tagged>()
     }
 
     /// The entry with this key.
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<E::View<'_>> {
-        let (group, position) = self.locate(hash, key)?;
-        // SAFETY: `locate` found it in a live group; the view borrows the table.
-        Some(unsafe { E::view((*group).raw(position)) })
+        // SAFETY (twice): entries in the table are live; the view borrows the table.
+        let is_meant = |raw| is_same(unsafe { E::key(raw) }, key);
+        let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_meant)?;
+        Some(unsafe { E::view(raw) })
     }
 
     /// The place of the entry with this key, to change or remove it.
     #[inline]
     pub(crate) fn place(&mut self, hash: u64, key: &[u8]) -> Option<Place<'_, E>> {
-        let (group, position) = self.locate(hash, key)?;
-        Some(Place { home: home_of(self.homes, hash), table: self, group, position })
+        // SAFETY: entries in the table are live.
+        self.place_where(hash, |raw| is_same(unsafe { E::key(raw) }, key))
     }
 
     /// The place of the entry in the hash's home that has its tag and is the one that is meant.
+    #[inline]
     pub(crate) fn place_where(
         &mut self,
         hash: u64,
         is_meant: impl Fn(u64) -> bool,
     ) -> Option<Place<'_, E>> {
         let (home, tag) = (self.home(hash)?, tag_of(hash));
-        // SAFETY (twice): the table is lent, so its groups live on.
-        let (group, position) = Chain::begin(self.head(home))
-            .filter(|(group, position)| unsafe { (**group).tag(*position) } == tag)
-            .find(|(group, position)| is_meant(unsafe { (**group).raw(*position) }))?;
-        Some(Place { home, table: self, group, position })
+        let (position, raw) = self.group(home).find(tag, is_meant)?;
+        Some(Place { table: self, home, position, tag, raw })
     }
 
     /// Adds an entry whose key is not there yet.
@@ -171,13 +168,12 @@ impl<E: Thin> Table<E> {
 
     /// All entries, in no useful order.
     pub(crate) fn iter(&self) -> Iter<'_, E> {
-        Iter { table: self, next_home: 0, chain: Chain::NONE }
+        Iter { table: self, next_home: 0, entries: None }
     }
 
     /// The entries of one home.
     pub(crate) fn entries(&self, home: Home) -> Iter<'_, E> {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        Iter { table: self, next_home: u32::MAX, chain: Chain::begin(self.head(home)) }
+        Iter { table: self, next_home: u32::MAX, entries: Some(self.group(home).entries()) }
     }
 
     /// Visits the entries of the home that the cursor names, 0 to begin, and returns the cursor of
@@ -205,10 +201,10 @@ impl<E: Thin> Table<E> {
         u64::from(passed.reverse_bits().wrapping_add(1).reverse_bits())
     }
 
-    /// Some entry, chosen evenly but for very long chains.
+    /// Some entry, chosen evenly but for very full homes.
     pub(crate) fn random(&self, mut random: u64) -> Option<E::View<'_>> {
-        /// Longer chains hardly exist; their entries are chosen a little less often.
-        const CHAIN_MAX: u64 = 24;
+        /// Fuller homes hardly exist; their entries are chosen a little less often.
+        const HOME_LEN_MAX: u64 = 24;
         if self.len == 0 {
             return None;
         }
@@ -217,7 +213,7 @@ impl<E: Thin> Table<E> {
             let draw = mix(random);
             let home = ((u128::from(draw) * u128::from(self.homes)) >> 64) as u32;
             let length = self.entries(home).count() as u64;
-            if mix(draw) % CHAIN_MAX < length {
+            if mix(draw) % HOME_LEN_MAX < length {
                 return self.entries(home).nth((mix(draw ^ random) % length) as usize);
             }
         }
@@ -241,47 +237,33 @@ impl<E: Thin> Table<E> {
 
     /// The numbers of the entries of one home.
     pub(crate) fn raws(&self, home: Home) -> impl Iterator<Item = u64> {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: the table is lent, so its groups live on.
-        Chain::begin(self.head(home)).map(|(group, position)| unsafe { (*group).raw(position) })
+        self.group(home).entries().map(Tagged::raw)
     }
 
     /// Copies all groups: a quick way to remember which entries there are.
     pub(crate) fn copy_groups(&self) -> Groups {
-        let mut copies = Vec::with_capacity(self.homes as usize + self.overflows as usize);
-        let mut links: Vec<*mut Group> = Vec::with_capacity(self.overflows as usize);
-        let mut copy = |group: *mut Group, links: &mut Vec<*mut Group>| {
-            // SAFETY: the table is lent, so its groups live on.
-            let group = unsafe { &*group };
-            copies.push(group.clone());
-            if !group.link().is_null() {
-                // It is on its way while the other groups are copied.
-                prefetch(group.link().cast());
-                links.push(group.link());
-            }
-        };
-        (0..self.homes).for_each(|home| copy(self.head(home), &mut links));
-        while !links.is_empty() {
-            let groups = std::mem::take(&mut links);
-            groups.iter().for_each(|group| copy(*group, &mut links));
+        /// Overflows are fetched so many homes before they are read.
+        const AHEAD: u32 = 16;
+        let mut lines = Vec::with_capacity(self.homes as usize);
+        let mut overflows = Vec::with_capacity(self.overflows as usize);
+        for home in 0..self.homes {
+            prefetch(self.group((home + AHEAD).min(self.homes - 1)).overflow().cast());
+            lines.push(self.group(home).copy_line());
+            overflows.extend(self.group(home).overflow_raws());
         }
-        Groups { copies, len: self.len }
+        Groups { lines, overflows, len: self.len }
     }
 
     /// The home's stamp.
     #[inline]
     pub(crate) fn stamp(&self, home: Home) -> u16 {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: heads of existing homes are live groups.
-        unsafe { (*self.head(home)).stamp() }
+        self.group(home).stamp()
     }
 
     /// Sets the home's stamp.
     #[inline]
     pub(crate) fn set_stamp(&mut self, home: Home, stamp: u16) {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: heads of existing homes are live groups, and `&mut self` makes this the only use.
-        unsafe { (*self.head(home)).set_stamp(stamp) };
+        self.group_mut(home).set_stamp(stamp);
     }
 
     /// The array of homes, if it is one, and how many, for prefetches.
@@ -290,46 +272,40 @@ impl<E: Thin> Table<E> {
         (self.root.array(self.homes), self.homes)
     }
 
-    /// Prefetches the first group of the hash's home.
+    /// Prefetches the group of the hash's home.
     #[inline]
     pub(crate) fn prefetch_home(&self, hash: u64) {
-        if self.homes > 0 {
-            prefetch(self.head(home_of(self.homes, hash)).cast());
+        if let Some(home) = self.home(hash) {
+            prefetch(std::ptr::from_ref(self.group(home)).cast());
         }
     }
 
-    /// Prefetches the entries in the first group of a home, if there is such a home.
+    /// Prefetches the first eight entries of a home, if there is such a home.
     pub(crate) fn prefetch_entries(&self, home: Home) {
         if home < self.homes {
-            // SAFETY: the head of an existing home is a live group.
-            let group = unsafe { &*self.head(home) };
-            for position in group.occupied() {
-                let address = E::address(group.raw(position));
-                prefetch(address);
-                prefetch(address.wrapping_add(ENTRY_BYTES_LIKELY));
-            }
+            self.group(home).line_raws().for_each(Self::prefetch_raw);
         }
     }
 
     /// Prefetches the entry that is likely the hash's.
     #[inline]
     pub(crate) fn prefetch_entry(&self, hash: u64) {
-        if self.homes == 0 {
-            return;
-        }
-        // SAFETY: the head of an existing home is a live group.
-        let group = unsafe { &*self.head(home_of(self.homes, hash)) };
-        let mut found = false;
+        let Some(home) = self.home(hash) else { return };
+        let (group, mut found) = (self.group(home), false);
         for position in group.candidates(tag_of(hash)) {
-            let address = E::address(group.raw(position));
-            prefetch(address);
-            // Most entries are shorter than a line, and many begin in one and end in the next.
-            prefetch(address.wrapping_add(ENTRY_BYTES_LIKELY));
+            Self::prefetch_raw(group.line_raw(position));
             found = true;
         }
         if !found {
-            prefetch(group.link().cast());
+            prefetch(group.overflow().cast());
         }
+    }
+
+    #[inline]
+    fn prefetch_raw(raw: u64) {
+        prefetch(E::address(raw));
+        // Most entries are shorter than a line, and many begin in one and end in the next.
+        prefetch(E::address(raw).wrapping_add(ENTRY_BYTES_LIKELY));
     }
 
     /// [`Table::insert`] without the growth that may become due.
@@ -339,14 +315,7 @@ impl<E: Thin> Table<E> {
             unsafe { self.root.push(0) };
             self.homes = 1;
         }
-        let mut group = self.head(home_of(self.homes, hash));
-        // SAFETY: chains consist of live groups, ours alone.
-        unsafe {
-            while !(*group).link().is_null() {
-                group = (*group).link();
-            }
-            self.append(group, tag_of(hash), entry.into_raw());
-        }
+        self.push(home_of(self.homes, hash), Tagged::new(tag_of(hash), entry.into_raw()));
         self.len += 1;
     }
 
@@ -377,15 +346,10 @@ impl<E: Thin> Table<E> {
     pub(crate) fn merge(&mut self) {
         let Some((into, last)) = self.merge_due() else { return };
         if into != last {
-            let (target, source) = (self.head(into), self.head(last));
-            // SAFETY: both are live chains, ours alone; what is moved is not freed.
-            unsafe {
-                let stamp = (*target).stamp().max((*source).stamp());
-                self.move_chain(source, target);
-                (*target).set_stamp(stamp);
-            }
+            self.set_stamp(into, self.stamp(into).max(self.stamp(last)));
+            self.drain(last).for_each(|entry| self.push(into, entry));
         }
-        // SAFETY: the last chain is empty now, its overflow groups are freed.
+        // SAFETY: `homes` is counted exactly.
         unsafe { self.root.pop(self.homes) };
         self.homes -= 1;
     }
@@ -401,89 +365,30 @@ impl<E: Thin> Table<E> {
     }
 
     #[inline]
-    fn head(&self, home: Home) -> *mut Group {
-        // SAFETY: callers pass homes that exist.
-        unsafe { self.root.group(self.homes, home) }
+    fn group(&self, home: Home) -> &Group {
+        assert!(home < self.homes, "home {home} of {}", self.homes);
+        // SAFETY: the home exists, and is lent with the table.
+        unsafe { &*self.root.group(self.homes, home) }
     }
 
     #[inline]
-    fn locate(&self, hash: u64, key: &[u8]) -> Option<(*mut Group, usize)> {
-        if self.homes == 0 {
-            return None;
-        }
-        let tag = tag_of(hash);
-        let mut group = self.head(home_of(self.homes, hash));
-        while !group.is_null() {
-            // SAFETY: chains consist of live groups; entries in them are live.
-            unsafe {
-                for position in (*group).candidates(tag) {
-                    // A candidate may be a false one next to a real one, even an empty position.
-                    if (*group).tag(position) == tag && is_same(E::key((*group).raw(position)), key)
-                    {
-                        return Some((group, position));
-                    }
-                }
-                group = (*group).link();
-            }
-        }
-        None
+    fn group_mut(&mut self, home: Home) -> &mut Group {
+        assert!(home < self.homes, "home {home} of {}", self.homes);
+        // SAFETY: the home exists, and `&mut self` makes this its only use.
+        unsafe { &mut *self.root.group(self.homes, home) }
     }
 
-    /// Puts an entry into the chain's last group, or a new one behind it.
-    ///
-    /// # Safety
-    /// `group` is the live last group of a chain of ours.
-    unsafe fn append(&mut self, group: *mut Group, tag: u8, raw: u64) -> *mut Group {
-        // SAFETY: as the contract says.
-        let last = unsafe { &mut *group };
-        if let Some(position) = last.vacancy() {
-            last.put(position, tag, raw);
-            return group;
-        }
-        let mut overflow = Box::new(Group::EMPTY);
-        overflow.put(0, tag, raw);
-        let overflow = Box::into_raw(overflow);
-        last.set_link(overflow);
-        self.overflows += 1;
-        overflow
+    /// Puts an entry into a home.
+    #[inline]
+    fn push(&mut self, home: Home, entry: Tagged) {
+        self.overflows += u32::from(self.group_mut(home).push(entry));
     }
 
-    /// Frees the groups behind this one.
-    ///
-    /// # Safety
-    /// `group` is a live group of ours; the entries behind it have been moved or dropped.
-    unsafe fn free_behind(&mut self, group: *mut Group) {
-        // SAFETY: links lead to boxes that only the chain owns.
-        unsafe {
-            let mut next = (*group).link();
-            (*group).set_link(std::ptr::null_mut());
-            while !next.is_null() {
-                let freed = Box::from_raw(next);
-                next = freed.link();
-                self.overflows -= 1;
-            }
-        }
-    }
-
-    /// Appends the entries of one chain to another and empties the first.
-    ///
-    /// # Safety
-    /// Both are live chains of ours, and different.
-    unsafe fn move_chain(&mut self, source: *mut Group, target: *mut Group) {
-        // SAFETY: as the contract says.
-        unsafe {
-            let mut tail = target;
-            while !(*tail).link().is_null() {
-                tail = (*tail).link();
-            }
-            for (group, position) in Chain::begin(source) {
-                tail = self.append(tail, (*group).tag(position), (*group).raw(position));
-            }
-            self.free_behind(source);
-            let stamp = (*source).stamp();
-            source.write(Group::EMPTY);
-            (*source).set_stamp(stamp);
-        }
+    /// Takes all entries out of a home.
+    fn drain(&mut self, home: Home) -> impl Iterator<Item = Tagged> + use<E> {
+        let (in_overflow, entries) = self.group_mut(home).drain();
+        self.overflows -= in_overflow as u32;
+        entries
     }
 
     /// Splits the home whose turn it is.
@@ -494,56 +399,12 @@ impl<E: Thin> Table<E> {
         // SAFETY: `homes` is counted exactly.
         unsafe { self.root.push(self.homes) };
         self.homes += 1;
-        let (source, target) = (self.head(home), self.head(born));
-        // SAFETY: both are live chains, ours alone. The write cursor never passes the read cursor,
-        // and what lies behind it at the end has been moved.
-        unsafe {
-            (*target).set_stamp((*source).stamp());
-            for (group, position) in Chain::begin(source) {
-                prefetch(E::address((*group).raw(position)));
-            }
-            let (mut kept, mut kept_at, mut tail) = (source, 0, target);
-            for (group, position) in Chain::begin(source) {
-                let (tag, raw) = ((*group).tag(position), (*group).raw(position));
-                if hash_bytes(self.seed, E::key(raw)) & bit != 0 {
-                    tail = self.append(tail, tag, raw);
-                    continue;
-                }
-                if kept_at == WIDTH {
-                    (kept, kept_at) = ((*kept).link(), 0);
-                }
-                (*kept).put(kept_at, tag, raw);
-                kept_at += 1;
-            }
-            for position in kept_at..WIDTH {
-                (*kept).clear(position);
-            }
-            self.free_behind(kept);
-        }
-    }
-
-    /// Takes an entry out of its chain, closing the hole with the chain's last entry.
-    ///
-    /// # Safety
-    /// `group` is a live group in the chain that begins at `head`, and the position is in use.
-    unsafe fn take(&mut self, head: *mut Group, group: *mut Group, position: usize) -> u64 {
-        // SAFETY: as the contract says; links lead to live groups.
-        unsafe {
-            let raw = (*group).raw(position);
-            let (mut before, mut last) = (head, head);
-            while !(*last).link().is_null() {
-                (before, last) = (last, (*last).link());
-            }
-            let end = (*last).occupied().last().expect("no group of a chain but its head is empty");
-            if (last, end) != (group, position) {
-                (*group).put(position, (*last).tag(end), (*last).raw(end));
-            }
-            (*last).clear(end);
-            if last != head && (*last).len() == 0 {
-                self.free_behind(before);
-            }
-            self.len -= 1;
-            raw
+        self.set_stamp(born, self.stamp(home));
+        self.raws(home).for_each(|raw| prefetch(E::address(raw)));
+        for entry in self.drain(home) {
+            // SAFETY: entries in the table are live.
+            let hash = self.hash(unsafe { E::key(entry.raw()) });
+            self.push(if hash & bit == 0 { home } else { born }, entry);
         }
     }
 }
@@ -551,16 +412,10 @@ impl<E: Thin> Table<E> {
 impl<E: Thin> Drop for Table<E> {
     fn drop(&mut self) {
         for home in 0..self.homes {
-            let head = self.head(home);
-            // SAFETY: every entry is dropped once, then the groups that held them are freed.
-            unsafe {
-                for (group, position) in Chain::begin(head) {
-                    drop(E::from_raw((*group).raw(position)));
-                }
-                self.free_behind(head);
-            }
+            // SAFETY: the numbers have left the table.
+            self.drain(home).for_each(|entry| drop(unsafe { E::from_raw(entry.raw()) }));
         }
-        // SAFETY: the chains are freed; nothing uses the table after its drop.
+        // SAFETY: `homes` is counted exactly; nothing uses the table after its drop.
         unsafe { self.root.free(self.homes) };
     }
 }
@@ -602,7 +457,8 @@ pub(crate) fn mix(mut value: u64) -> u64 {
 
 /// Which entries a table had.
 pub(crate) struct Groups {
-    copies: Vec<Group>,
+    lines: Vec<Group>,
+    overflows: Vec<u64>,
     len: usize,
 }
 
@@ -614,7 +470,7 @@ impl Groups {
 
     /// Their numbers, in no useful order.
     pub(crate) fn raws(&self) -> impl Iterator<Item = u64> {
-        self.copies.iter().flat_map(|group| group.occupied().map(|position| group.raw(position)))
+        self.lines.iter().flat_map(Group::line_raws).chain(self.overflows.iter().copied())
     }
 }
 
@@ -622,16 +478,16 @@ impl Groups {
 pub(crate) struct Place<'t, E: Thin> {
     table: &'t mut Table<E>,
     home: Home,
-    group: *mut Group,
     position: usize,
+    tag: u8,
+    raw: u64,
 }
 
 impl<'t, E: Thin> Place<'t, E> {
     /// The entry's number.
     #[inline]
     pub(crate) fn raw(&self) -> u64 {
-        // SAFETY: the place was found in a live group, and the table is lent to us alone.
-        unsafe { (*self.group).raw(self.position) }
+        self.raw
     }
 
     /// Lends the entry.
@@ -666,49 +522,17 @@ impl<'t, E: Thin> Place<'t, E> {
 
     /// Removes the entry; shrinking is for the caller to see to ([`Table::merge_due`]).
     pub(crate) fn remove(self) -> E {
-        let head = self.table.head(self.home);
-        // SAFETY: the place is in the chain of its home; the number leaves the table.
-        unsafe { E::from_raw(self.table.take(head, self.group, self.position)) }
+        let was_beyond = self.table.group_mut(self.home).swap_remove(self.position);
+        self.table.overflows -= u32::from(was_beyond);
+        self.table.len -= 1;
+        // SAFETY: the number has left the table.
+        unsafe { E::from_raw(self.raw) }
     }
 
     fn set_raw(&mut self, raw: u64) {
-        // SAFETY: the place was found in a live group, and the table is lent to us alone.
-        unsafe { (*self.group).put(self.position, (*self.group).tag(self.position), raw) };
-    }
-}
-
-/// The positions in use of a chain, one after the other.
-#[derive(Clone, Copy)]
-struct Chain {
-    group: *mut Group,
-    position: usize,
-}
-
-impl Chain {
-    const NONE: Chain = Chain { group: std::ptr::null_mut(), position: 0 };
-
-    fn begin(group: *mut Group) -> Chain {
-        Chain { group, position: 0 }
-    }
-}
-
-impl Iterator for Chain {
-    type Item = (*mut Group, usize);
-
-    fn next(&mut self) -> Option<(*mut Group, usize)> {
-        while !self.group.is_null() {
-            // SAFETY: whoever walks a chain keeps its groups alive.
-            let group = unsafe { &*self.group };
-            while self.position < WIDTH {
-                let position = self.position;
-                self.position += 1;
-                if group.tag(position) != 0 {
-                    return Some((self.group, position));
-                }
-            }
-            *self = Chain::begin(group.link());
-        }
-        None
+        self.raw = raw;
+        // SAFETY: the position was found in this home, and the table is lent to us alone.
+        unsafe { self.table.group_mut(self.home).set(self.position, Tagged::new(self.tag, raw)) };
     }
 }
 
@@ -716,7 +540,7 @@ impl Iterator for Chain {
 pub(crate) struct Iter<'a, E: Thin> {
     table: &'a Table<E>,
     next_home: Home,
-    chain: Chain,
+    entries: Option<Entries<'a>>,
 }
 
 impl<'a, E: Thin> Iterator for Iter<'a, E> {
@@ -724,14 +548,14 @@ impl<'a, E: Thin> Iterator for Iter<'a, E> {
 
     fn next(&mut self) -> Option<E::View<'a>> {
         loop {
-            if let Some((group, position)) = self.chain.next() {
+            if let Some(entry) = self.entries.as_mut().and_then(Iterator::next) {
                 // SAFETY: the table is lent, so its groups and entries live on.
-                return Some(unsafe { E::view((*group).raw(position)) });
+                return Some(unsafe { E::view(entry.raw()) });
             }
             if self.next_home >= self.table.homes {
                 return None;
             }
-            self.chain = Chain::begin(self.table.head(self.next_home));
+            self.entries = Some(self.table.group(self.next_home).entries());
             self.next_home += 1;
         }
     }

@@ -120,8 +120,8 @@ impl Root {
     /// Removes the last home.
     ///
     /// # Safety
-    /// There are `homes` homes, at least one; from now on there is one fewer. The last one's chain
-    /// has been freed.
+    /// There are `homes` homes, at least one; from now on there is one fewer. The last one is
+    /// empty.
     pub(super) unsafe fn pop(&mut self, homes: u32) {
         let left = homes - 1;
         // SAFETY (all below): as in `push`.
@@ -147,7 +147,7 @@ impl Root {
         }
     }
 
-    /// Frees all homes, whose chains have been freed.
+    /// Frees all homes, which are empty.
     ///
     /// # Safety
     /// There are `homes` homes; from now on there are none.

@@ -189,6 +189,18 @@ fn beyond_one_array_it_grows_and_shrinks_by_segments() {
 }
 
 #[test]
+fn an_entry_costs_the_table_less_than_eleven_bytes() {
+    let mut table = Table::new(SEED);
+    for len in 1..=if cfg!(miri) { 200 } else { 4000 } {
+        add(&mut table, len, 0);
+        // These fill the array; others leave up to a fifth of it for later.
+        if [192, 256, 1280, 1536, 3584].contains(&len) {
+            assert!(table.heap_bytes() < 11 * usize::from(len), "{table:?}");
+        }
+    }
+}
+
+#[test]
 fn homes_split_and_merge_in_order() {
     for (homes, hash, want) in [
         (1, 0b11, 0),

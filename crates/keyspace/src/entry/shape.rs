@@ -1,0 +1,91 @@
+//! The first byte of an entry, and what follows from it: where things lie, and how large the allocation is.
+
+use std::alloc::Layout;
+
+use slotward_json::Document;
+
+use super::{ARRAY, BUFFER, INLINE, JSON};
+use crate::collections::Array;
+
+pub(super) const SHAPE_KIND: u8 = 0b1111;
+pub(super) const SHAPE_EXPIRY: u8 = 0b1_0000;
+pub(super) const SHAPE_LONG_KEY: u8 = 0b10_0000;
+/// `OBJECT ENCODING` tells how a string came to be, as in Redis: inline bytes with this mark were
+/// edited (`raw`), an integer with it was computed as a text (`embstr`).
+pub(super) const SHAPE_ODD: u8 = 0b100_0000;
+pub(super) const SHAPE_COMPACT: u8 = 0b1000_0000;
+
+pub(super) const HEADER: usize = 8;
+pub(super) const ALIGN: usize = 8;
+const COMPACT_HEADER: usize = 6;
+const COMPACT_ALIGN: usize = 2;
+/// Up to here the allocator has classes in steps of the alignment.
+const FINE_BYTES_MAX: usize = 128;
+
+/// Rounds up to the allocator's class: steps of 8 up to 128, then four for each doubling.
+pub(crate) const fn round_up(bytes: usize) -> usize {
+    let step = if bytes <= FINE_BYTES_MAX { 8 } else { 1 << ((bytes - 1).ilog2() - 2) };
+    bytes.div_ceil(step) * step
+}
+
+/// Completes a shape of kind, marks and expiry by what the lengths ask for.
+#[inline]
+pub(super) fn fit(shape: u8, key_len: usize, inline_len: usize) -> u8 {
+    let (shape, compact) = (shape & !SHAPE_COMPACT, shape | SHAPE_COMPACT);
+    if key_len > usize::from(u16::MAX) {
+        shape | SHAPE_LONG_KEY
+    } else if shape & SHAPE_KIND == INLINE
+        && key_offset(compact) + key_len + inline_len <= FINE_BYTES_MAX
+    {
+        compact
+    } else {
+        shape
+    }
+}
+
+/// The allocation of an entry of this shape.
+#[inline]
+pub(super) fn layout(shape: u8, key_len: usize, inline_len: usize) -> Layout {
+    let bytes = key_offset(shape) + key_len + inline_len;
+    let layout = if shape & SHAPE_COMPACT != 0 {
+        Layout::from_size_align(bytes.next_multiple_of(COMPACT_ALIGN), COMPACT_ALIGN)
+    } else {
+        Layout::from_size_align(round_up(bytes), ALIGN)
+    };
+    layout.expect("an entry's size is within an address space")
+}
+
+#[inline]
+pub(super) const fn expiry_offset(shape: u8) -> usize {
+    if shape & SHAPE_COMPACT != 0 {
+        COMPACT_HEADER
+    } else {
+        HEADER + if shape & SHAPE_LONG_KEY != 0 { 8 } else { 0 }
+    }
+}
+
+#[inline]
+pub(super) const fn payload_offset(shape: u8) -> usize {
+    expiry_offset(shape) + if shape & SHAPE_EXPIRY != 0 { 8 } else { 0 }
+}
+
+#[inline]
+pub(super) fn key_offset(shape: u8) -> usize {
+    const OFFSETS: [u8; 256] = {
+        let mut offsets = [0; 256];
+        let mut shape = 0;
+        while shape < offsets.len() {
+            let payload = match shape as u8 & SHAPE_KIND {
+                INLINE => 0,
+                BUFFER => size_of::<Vec<u8>>(),
+                ARRAY => size_of::<Array>(),
+                JSON => size_of::<Document>(),
+                _ => 8,
+            };
+            offsets[shape] = (payload_offset(shape as u8) + payload) as u8;
+            shape += 1;
+        }
+        offsets
+    };
+    usize::from(OFFSETS[usize::from(shape)])
+}
