@@ -33,6 +33,10 @@ SCHEMA = ["body", "TEXT", "number", "NUMERIC", "tag", "TAG", "place", "GEO", "id
 GROUPS = ["GROUPBY", "1", "@tag", "REDUCE", "COUNT", "0", "REDUCE", "AVG", "1", "@number", "TIMEOUT", "0"]
 DIMENSIONS = 128
 NEAREST = 10
+# Searches for near vectors are compared where each finds this share of them.
+RECALL = 0.92
+# Of what takes short and varies much, the median of so many rounds counts.
+ROUNDS = 5
 # Commands that are sent before their replies are read.
 DEPTH = 100
 
@@ -131,16 +135,20 @@ def vectors(count: int) -> list[bytes]:
 
 def writes(server: Server, docs: list[Command], seconds: float) -> list[Figure]:
     """Leaves the documents under the index `all`."""
+    def wait(is_indexed: bool) -> float:
+        server.call("FLUSHALL")
+        if is_indexed:
+            server.index("all", *SCHEMA)
+        server.rest()
+        return statistics.median(server.waits(others, seconds / 4))
+
     others = documents(len(docs) // 2, seed=3)
-    plain = statistics.median(server.waits(others, seconds / 2))
-    server.call("FLUSHALL")
-    server.index("all", *SCHEMA)
-    indexed = statistics.median(server.waits(others, seconds / 2))
+    slower = statistics.median(wait(is_indexed=True) / wait(is_indexed=False) for _ in range(ROUNDS))
     server.call("FLUSHALL")
     server.index("all", *SCHEMA)
     return [
         Figure("HSET under an index, µs", server.cost(docs), most=0.5),
-        Figure("its caller waits, times plain", indexed / plain, most=1.1, is_ratio=True),
+        Figure("its caller waits, times plain", slower, most=1.1, is_ratio=True),
         Figure("HSET outside the schema, µs", server.cost([["HSET", doc[1], "other", "1"] for doc in docs]), most=0.15),
     ]
 
@@ -174,6 +182,17 @@ def neighbours(server: Server, seconds: float) -> list[Figure]:
             Figure("beside GROUPBY, times alone", beside / alone, most=2, is_ratio=True)]
 
 
+def build(server: Server, count: int) -> list[Figure]:
+    """An index over the documents that exist, as after a start."""
+    before, begun = server.rest(), time.perf_counter()
+    server.call("FT.CREATE", "again", "SCHEMA", *SCHEMA)
+    while int(server.process.client().ft("again").info()["indexing"]):
+        time.sleep(0.02)
+    took, used = (time.perf_counter() - begun) * 1e6, server.rest() - before
+    server.call("FT.DROPINDEX", "again")
+    return [Figure("index over old keys, µs", took / count), Figure("its processor time, µs", used / count)]
+
+
 def sizes(server: Server, count: int) -> list[Figure]:
     return [Figure(f"{name}, bytes", server.index(name, *schema) / count, most=most) for name, schema, most in [
         ("TEXT", ["body", "TEXT"], 0.4),
@@ -196,11 +215,22 @@ def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figur
                Figure("HNSW, bytes", size / len(stored), most=0.8)]
     server.index("exact", "v", "VECTOR", "FLAT", *shape)
     truths = server.send(nearest("exact"))
-    for candidates in ("10", "40"):
-        commands = nearest("graph", "EF_RUNTIME", candidates)
-        hits = sum(len(set(found[1:]) & set(truth[1:])) for found, truth in zip(server.send(commands), truths))
-        figures += [Figure(f"KNN 10 of {candidates}, µs", server.cost(commands * 5), most=0.8),
-                    Figure(f"KNN 10 of {candidates}, recall", hits / NEAREST / len(asked), least=1)]
+
+    def recall(candidates: int) -> float:
+        replies = server.send(nearest("graph", f"EF_RUNTIME {candidates}"))
+        hits = sum(len(set(found[1:]) & set(truth[1:])) for found, truth in zip(replies, truths))
+        return hits / NEAREST / len(asked)
+
+    def cost(candidates: int) -> float:
+        commands = nearest("graph", f"EF_RUNTIME {candidates}") * 5
+        return statistics.median(server.cost(commands) for _ in range(ROUNDS))
+
+    for candidates in (10, 40):
+        figures += [Figure(f"KNN 10 of {candidates}, µs", cost(candidates)),
+                    Figure(f"KNN 10 of {candidates}, recall", recall(candidates), least=1)]
+    enough = next(candidates for candidates in range(NEAREST, 1000) if recall(candidates) >= RECALL)
+    figures += [Figure(f"candidates for recall {RECALL}", enough),
+                Figure(f"KNN 10 at recall {RECALL}, µs", cost(enough), most=0.8)]
     return figures
 
 
@@ -230,8 +260,8 @@ def main() -> None:
         for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
             server = Server(folder, *command)
             sides.append([*writes(server, docs, options.seconds), *queries(server, docs),
-                          *neighbours(server, options.seconds), *sizes(server, len(docs)),
-                          *graph(server, points[400:], points[:400])])
+                          *neighbours(server, options.seconds), *build(server, len(docs)),
+                          *sizes(server, len(docs)), *graph(server, points[400:], points[:400])])
             server.process.kill()
     print(f"{'':34}{'ours':>12}{'Redis Stack':>12}{'ratio':>8}   bar")
     for ours, theirs in zip(*sides):

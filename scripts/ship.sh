@@ -152,6 +152,7 @@ TOPK.ADD top item:__rand_int__
 TDIGEST.ADD digest 1.__rand_int__
 HSET doc:__rand_int__ body words,of,a,text,number,__rand_int__ price __rand_int__ shelf novels
 COMMANDS
+    redis-cli -p "$port" FT.CREATE later PREFIX 1 doc: SCHEMA body TEXT price NUMERIC shelf TAG >/dev/null
     while read -r line; do
         # shellcheck disable=SC2086
         load -n 100 -c 1 $line

@@ -673,3 +673,16 @@ def test_a_path_needs_no_dot_behind_its_dollar(node):
     node.call("FT.CREATE", "docs", "ON", "JSON", "SCHEMA", "$t", "AS", "t", "TAG", "$o.a[1]", "AS", "n", "NUMERIC")
     assert found(node, "@t:{plain} @n:[2 2]", index="docs") == found(node, "*", index="docs") != []
     assert found(node, "@t:{odd}", index="docs") == []
+
+
+def test_the_scan_counts_an_unfit_document_once_wherever_it_begins(node):
+    """It begins where the last one has ended. So some index begins at a slot with such a document."""
+    pipe = node.client().pipeline(transaction=False)
+    for number in range(40_000):
+        pipe.hset(f"book:{number}", "price", "much" if number % 2 else number)
+    pipe.execute()
+    for name in "abcdef":
+        node.call("FT.CREATE", name, *SCHEMA)
+        index = node.client().ft(name)
+        eventually(lambda index=index: int(index.info()["indexing"]) == 0, "the index")
+        assert (int(index.info()["num_docs"]), int(index.info()["hash_indexing_failures"])) == (20_000, 20_000)

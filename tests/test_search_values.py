@@ -192,3 +192,116 @@ def test_the_old_way_to_add_documents_writes_hashes(start_node: Callable[..., Pr
     for process in (master, replica):
         assert process.call("FT.SEARCH", "items", "haus", "LANGUAGE", "german", "SCORER", "DOCSCORE", "WITHSCORES",
                             "WITHPAYLOADS") == [1, "item:1", "0.5", "p", ["title", "Häuser", "n", "1"]]
+
+
+def warnings(process: Process, *command: str) -> list[str]:
+    return process.call(*command, protocol=3)["warning"]
+
+
+def fill_words(master: Process, client: Any) -> None:
+    master.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "n", "NUMERIC", "g", "TAG")
+    for number in range(900):
+        client.hset(f"w:{number}", mapping={"t": f"word{number} {'red' if number % 3 else 'blue'}", "n": number,
+                                            "g": f"g{number % 2}"})
+    client.hset("w:rare", "t", "zebra")
+    for number in range(10):
+        client.hset(f"w:unfit:{number}", "n", "much")
+
+
+def check_a_pattern_that_is_cut_warns(process: Process) -> None:
+    for command in ("FT.SEARCH", "FT.AGGREGATE"):
+        assert warnings(process, command, "words", "wo*") == ["Max prefix expansions limit was reached"]
+        assert warnings(process, command, "words", "word1*") == []
+
+
+def check_info_counts_all(process: Process) -> None:
+    info = process.call("FT.INFO", "words", protocol=3)
+    assert (info["num_docs"], info["indexing"], info["percent_indexed"]) == (901, 0, 1)
+    assert info["hash_indexing_failures"] == info["field statistics"][1]["Index Errors"]["indexing failures"] == 10
+    assert info["Index Errors"]["last indexing error key"].startswith("w:unfit:")
+
+
+def check_spelling_knows_all_words(process: Process) -> None:
+    found = process.call("FT.SPELLCHECK", "words", "zebra zebro blua", protocol=3)["results"]
+    assert list(found.items()) == [("zebro", [{"zebra": 1 / 901}]), ("blua", [{"blue": 300 / 901}])]
+    assert process.call("FT.SPELLCHECK", "words", "blua", "FULLSCOREINFO") == [901, ["TERM", "blua", [["300", "blue"]]]]
+
+
+def check_profile_tells_each_part(process: Process, masters: int) -> None:
+    def counts(part: dict[str, Any]) -> list[tuple[str, str | None, int]]:
+        inner = part.get("Child iterators", []) + ([part["Child iterator"]] if "Child iterator" in part else [])
+        return [(part["Type"], part.get("Term"), part["Counter"]), *(row for one in inner for row in counts(one))]
+
+    query = ["QUERY", "blue @n:[0 599] -@g:{g1}", "DIALECT", "2"]
+    for kind, steps, last in [("SEARCH", [], "Sorter"), ("AGGREGATE", ["LOAD", "1", "@t"], "Steps")]:
+        shards = process.call("FT.PROFILE", "words", kind, *query, *steps, protocol=3)["Profile"]["Shards"]
+        assert len(shards) == masters
+        parts = zip(*(counts(shard["Iterators profile"]) for shard in shards))
+        assert [(*same[0][:2], sum(one[2] for one in same)) for same in parts] == [
+            ("INTERSECT", None, 100), ("TEXT", "blue", 300), ("NUMERIC", "0 - 599", 600), ("NOT", None, 451),
+            ("TAG", "g1", 450)]
+        stages = [shard["Result processors profile"] for shard in shards]
+        assert all([stage["Type"] for stage in own] == ["Index", "Loader", last] for own in stages)
+        assert sum(own[0]["Counter"] for own in stages) == 100
+
+
+def check_rows_have_scores_and_sort_keys(process: Process) -> None:
+    query = ["words", "@n:[4 5]", "WITHSCORES", "WITHSORTKEYS", "SCORER", "DOCSCORE", "SORTBY", "2", "@n", "DESC"]
+    assert process.call("FT.AGGREGATE", *query) == [2, "1", "#5", ["n", "5"], "1", "#4", ["n", "4"]]
+    first = process.call("FT.AGGREGATE", *query, protocol=3)["results"][0]
+    assert (first["score"], first["sortkey"]) == (1, "#5")
+
+
+def check_whole_answers(process: Process, masters: int) -> None:
+    check_a_pattern_that_is_cut_warns(process)
+    check_info_counts_all(process)
+    check_spelling_knows_all_words(process)
+    check_profile_tells_each_part(process, masters)
+    check_rows_have_scores_and_sort_keys(process)
+
+
+def test_warnings_figures_spelling_and_profiles(node: Process) -> None:
+    fill_words(node, node.client())
+    check_whole_answers(node, masters=1)
+
+
+def test_every_node_of_a_cluster_tells_them_of_all_masters(cluster: Cluster) -> None:
+    fill_words(cluster.nodes[0], cluster.client())
+    for process in cluster.nodes:
+        check_whole_answers(process, masters=3)
+
+
+def test_a_cursor_stays_after_a_full_page(node: Process) -> None:
+    fill_words(node, node.client())
+    page, number = node.call("FT.AGGREGATE", "words", "@n:[1 2]", "WITHCURSOR", "COUNT", "2")
+    assert len(page) == 3 and node.call("FT.CURSOR", "READ", "words", number) == [[0], 0]
+    with pytest.raises(redis.ResponseError, match="Cursor does not exist"):
+        node.call("FT.CURSOR", "DEL", "words", number)
+    assert node.call("FT.CURSOR", "GC", "words", "0") == 0
+
+
+@pytest.mark.parametrize(("query", "want"), [
+    ("two<words", ["a"]), ("<two> words!=", ["a"]), ("@t:two >= words", ["a"]), ("@n >= 1", ["a"]),
+    ("@n:[-inf + inf]", ["a"]), ('%""%', ["b"]), ("@at:[0 0 +inf km]", ["a"]), ("@at:[10 89 600 km]", ["a"]),
+    ("@at:[10 89 400 km]", []),
+])
+def test_odd_queries_that_redis_answers(node: Process, query: str, want: list[str]) -> None:
+    node.call("FT.CREATE", "odd", "SCHEMA", "t", "TEXT", "n", "NUMERIC", "at", "GEO")
+    node.call("HSET", "a", "t", "two words", "n", "1", "at", "10,85")
+    node.call("HSET", "b", "t", "x")
+    assert node.call("FT.SEARCH", "odd", query, "NOCONTENT", "DIALECT", "2")[1:] == want
+
+
+def test_chinese_words_have_synonyms_and_are_marked_whole(node: Process) -> None:
+    node.call("FT.CREATE", "zh", "LANGUAGE", "chinese", "SCHEMA", "t", "TEXT")
+    node.call("FT.SYNUPDATE", "zh", "car", "汽车", "轿车")
+    node.call("HSET", "a", "t", "我的汽车很快")
+    assert node.call("FT.SEARCH", "zh", "轿车", "HIGHLIGHT") == [1, "a", ["t", "我的<b>汽车</b>很快"]]
+    assert node.call("FT.SEARCH", "zh", "轿车", "VERBATIM") == [0]
+
+
+def test_a_sharp_s_is_sorted_as_two(node: Process) -> None:
+    node.call("FT.CREATE", "de", "SCHEMA", "t", "TEXT", "SORTABLE")
+    for word in ("Mast", "Maße", "Maske"):
+        node.call("HSET", word, "t", word)
+    assert node.call("FT.SEARCH", "de", "*", "SORTBY", "t", "NOCONTENT") == [3, "Maske", "Maße", "Mast"]

@@ -97,10 +97,6 @@ impl Documents {
         self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, PLAIN);
     }
 
-    pub(crate) fn set_frequency_max(&mut self, doc: u32, frequency_max: u32) {
-        self.weights.set_sparse(doc, Weights { frequency_max, ..*self.weights(doc) }, PLAIN);
-    }
-
     /// Where a document is, if it exists.
     pub(crate) fn find(&self, DocNumber(doc): DocNumber) -> Option<Locator> {
         self.alive.has(doc).then(|| self.locators[doc])

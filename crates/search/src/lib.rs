@@ -54,9 +54,9 @@ pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Marker, Summary, Tags};
 pub use fields::GeoUnit;
 pub use hits::Hits;
-pub use index::{Failures, Index, NewVector, Sizes, VectorPlace};
+pub use index::{Failures, Index, Job, NewVector, Sizes, Threads, VectorPlace};
 pub use plan::Scorer;
-pub use query::{Dialect, PatternLimits, Query, QueryOptions};
+pub use query::{Dialect, Part, PatternLimits, Query, QueryOptions};
 pub use request::{
     AddRequest, AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions,
     Returned, SearchRequest, Settings, SortBy,

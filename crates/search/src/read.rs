@@ -328,7 +328,8 @@ impl Index {
         };
         let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
         if lower && !first.iter().all(is_lower) {
-            return Value::text(String::from_utf8_lossy(first).to_lowercase());
+            // Capitals have no sharp s, so it is sorted as they spell it.
+            return Value::text(String::from_utf8_lossy(first).to_lowercase().replace('ß', "ss"));
         }
         if first.len() == text.len() { Value::Text(text.clone()) } else { Value::text(first) }
     }

@@ -173,6 +173,14 @@ impl Aggregation {
         Ok(())
     }
 
+    /// The place of the value by which the rows that come out were sorted first of all.
+    pub fn sorted_by(&self) -> Option<usize> {
+        let mut steps = self.steps.iter().rev().take_while(|step| !matches!(step, Step::Group(_)));
+        steps.find_map(
+            |step| if let Step::Sort(sorter) = step { sorter.first_place() } else { None },
+        )
+    }
+
     /// `LOAD *`: whether documents are wanted with all their fields.
     pub fn loads_all(&self) -> bool {
         self.loads_all

@@ -89,6 +89,12 @@ pub(crate) struct Sorter {
 }
 
 impl Sorter {
+    /// The place of the value that counts most.
+    pub(super) fn first_place(&self) -> Option<usize> {
+        let SortKey::Value(place, _) = self.order.keys.first()? else { return None };
+        Some(*place)
+    }
+
     pub(crate) fn new(order: Order, limit: usize) -> Sorter {
         Sorter {
             order: order.into(),

@@ -61,12 +61,15 @@ fn write(
     copy: impl Fn(&[u8], &mut Vec<u8>),
 ) {
     let mut at = bytes.start;
-    for (mark, tags) in marks.iter().filter_map(|mark| Some((mark, tags?))) {
-        copy(&text[at..mark.start], out);
+    // Chinese characters touch each other, and are marked together.
+    let runs = marks.chunk_by(|mark, next| mark.end == next.start);
+    for (run, tags) in runs.filter_map(|run| Some((run, tags?))) {
+        let (start, end) = (run[0].start, run[run.len() - 1].end);
+        copy(&text[at..start], out);
         out.extend_from_slice(&tags.open);
-        copy(&text[mark.start..mark.end], out);
+        copy(&text[start..end], out);
         out.extend_from_slice(&tags.close);
-        at = mark.end;
+        at = end;
     }
     copy(&text[at..bytes.end], out);
 }

@@ -1,6 +1,7 @@
 //! `GEO` fields.
 
 use super::{NumericField, Range};
+use crate::error::SearchError;
 
 /// Bits of a cell for each coordinate. Both together fit exactly into a double.
 const BITS: u32 = 26;
@@ -163,6 +164,21 @@ impl Square {
 }
 
 impl Circle {
+    /// Its middle may be nearer to a pole than any place, and its radius endless.
+    pub(crate) fn new(
+        (longitude, latitude): (f64, f64),
+        radius: f64,
+        unit: GeoUnit,
+    ) -> Result<Circle, SearchError> {
+        if radius <= 0.0 || radius.is_nan() {
+            return Err(SearchError::new("Invalid GeoFilter radius"));
+        }
+        if !(-180.0..=180.0).contains(&longitude) || !(-90.0..=90.0).contains(&latitude) {
+            return Err(SearchError::new("Invalid GeoFilter lat/lon"));
+        }
+        Ok(Circle { longitude, latitude, radius, unit })
+    }
+
     /// Ranges of cells in which all places of the circle are.
     fn cover(&self) -> Vec<Range> {
         let angle = (self.radius * self.unit.metres() / EARTH_RADIUS).min(std::f64::consts::PI);

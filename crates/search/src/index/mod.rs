@@ -1,5 +1,6 @@
 //! An index: documents go in, and queries find them.
 
+mod bulk;
 mod content;
 mod filter;
 mod linking;
@@ -18,6 +19,7 @@ use crate::fields::{GeoField, NumericField, StringColumn, TagField};
 use crate::shape::ShapeField;
 use crate::text::{Analysis, SweepPlace, TextIndex};
 use crate::vector::VectorField;
+pub use bulk::{Job, Threads};
 use content::{Content, read};
 pub(crate) use filter::Filter;
 pub use linking::{NewVector, VectorPlace};
@@ -66,6 +68,15 @@ pub(crate) enum Columns {
     Geo(GeoField),
     Shape(ShapeField),
     Vector(VectorField),
+}
+
+/// A document whose fields fit.
+struct Checked<'d> {
+    /// In the order of the definition.
+    contents: Vec<Content<'d>>,
+    score: f32,
+    language: Language,
+    fingerprint: u64,
 }
 
 /// Documents that were not indexed.
@@ -187,35 +198,23 @@ impl Index {
         locator: Locator,
         document: &impl Document,
     ) -> Result<DocNumber, SearchError> {
-        let fields = &self.definition.fields;
-        let raw: Vec<_> = fields.iter().map(|field| document.read(&field.source)).collect();
-        let mut contents = Vec::with_capacity(raw.len());
-        for (number, (field, raw)) in fields.iter().zip(&raw).enumerate() {
-            match read(field, raw) {
-                Ok(content) => contents.push(content),
-                Err(error) => {
-                    self.failures.note(document.key(), &error);
-                    self.fields[number].failures.note(document.key(), &error);
-                    known.into_iter().for_each(|known| self.remove(known));
-                    return Err(error);
-                }
-            }
-        }
-        let score = self.score(document);
-        let language = self.language(document);
-        let fingerprint = self.fingerprint(&contents, language);
-        let same = known.filter(|known| self.documents.has_texts(*known, fingerprint));
-        let doc = match same {
+        let raw = self.raw(document);
+        let checked = self.check(&raw, document).map_err(|(field, error)| {
+            self.failures.note(document.key(), &error);
+            self.fields[field].failures.note(document.key(), &error);
+            known.into_iter().for_each(|known| self.remove(known));
+            error
+        })?;
+        let doc = match known.filter(|known| self.documents.has_texts(*known, checked.fingerprint))
+        {
             Some(DocNumber(doc)) => {
-                self.documents.update(doc, locator, score);
+                self.documents.update(doc, locator, checked.score);
                 doc
             }
             None => {
-                let mut analysis = self.analyse(&contents, language);
-                let weights = Weights { score, length: analysis.length, frequency_max: 0 };
-                let doc = self.documents.add(locator, weights, fingerprint);
-                self.text.insert(doc, &mut analysis, self.definition.options);
-                self.documents.set_frequency_max(doc, analysis.frequency_max);
+                let mut analysis = self.analyse(&checked);
+                let doc = self.add_document(locator, &checked, &mut analysis);
+                self.text.insert(doc, &analysis, self.definition.options);
                 if let Some(DocNumber(old)) = known {
                     self.keep_vectors(old, doc);
                     self.remove(DocNumber(old));
@@ -224,18 +223,43 @@ impl Index {
             }
         };
         self.set_payload(doc, document);
-        for ((kept, content), raw) in self.fields.iter_mut().zip(&contents).zip(&raw) {
-            kept.has_lists |= matches!(raw, Raw::List(_));
-            if let Some(missing) = &mut kept.missing {
-                if content.is_missing() {
-                    missing.insert(doc)
-                } else {
-                    missing.remove(doc)
-                };
-            }
-            kept.columns.set(doc, content);
+        for ((kept, content), raw) in self.fields.iter_mut().zip(&checked.contents).zip(&raw) {
+            kept.set(doc, content, raw);
         }
         Ok(DocNumber(doc))
+    }
+
+    /// What a document has in each field.
+    fn raw<'d>(&self, document: &'d impl Document) -> Vec<Raw<'d>> {
+        self.definition.fields.iter().map(|field| document.read(&field.source)).collect()
+    }
+
+    /// The error has the number of the field that does not fit.
+    fn check<'d>(
+        &self,
+        raw: &'d [Raw<'_>],
+        document: &impl Document,
+    ) -> Result<Checked<'d>, (usize, SearchError)> {
+        let mut contents = Vec::with_capacity(raw.len());
+        for (number, (field, raw)) in self.definition.fields.iter().zip(raw).enumerate() {
+            contents.push(read(field, raw).map_err(|error| (number, error))?);
+        }
+        let language = self.language(document);
+        let fingerprint = self.fingerprint(&contents, language);
+        Ok(Checked { contents, score: self.score(document), language, fingerprint })
+    }
+
+    /// Gives numbers to a document and to its new words.
+    fn add_document(
+        &mut self,
+        locator: Locator,
+        checked: &Checked<'_>,
+        analysis: &mut Analysis,
+    ) -> u32 {
+        self.text.add_terms(analysis, &self.definition);
+        let frequency_max = analysis.frequency_max(self.definition.options);
+        let weights = Weights { score: checked.score, length: analysis.length, frequency_max };
+        self.documents.add(locator, weights, checked.fingerprint)
     }
 
     fn set_payload(&mut self, doc: u32, document: &impl Document) {
@@ -246,10 +270,10 @@ impl Index {
         }
     }
 
-    /// Takes up the words of a document.
-    fn analyse(&mut self, contents: &[Content<'_>], language: Language) -> Analysis {
-        let mut analysis = Analysis::default();
-        for (field, content) in self.definition.fields.iter().zip(contents) {
+    /// Finds the words of a document.
+    fn analyse(&self, checked: &Checked<'_>) -> Analysis {
+        let mut analysis = Analysis::new(checked.language);
+        for (field, content) in self.definition.fields.iter().zip(&checked.contents) {
             let (FieldKind::Text(options), Content::Texts(texts)) = (&field.kind, content) else {
                 continue;
             };
@@ -261,12 +285,13 @@ impl Index {
                     analysis.next_of_list();
                 }
                 if text.is_empty() && field.index_empty {
-                    self.text.read_empty(&mut analysis, options);
+                    analysis.add_empty(options);
                 }
                 let text = String::from_utf8_lossy(text);
-                self.text.read(&mut analysis, &text, options, language, &self.definition);
+                self.text.read(&mut analysis, &text, options, &self.definition);
             }
         }
+        analysis.sort();
         analysis
     }
 
@@ -391,6 +416,20 @@ impl Index {
             }
         }
         hasher.finish()
+    }
+}
+
+impl FieldIndex {
+    fn set(&mut self, doc: u32, content: &Content<'_>, raw: &Raw<'_>) {
+        self.has_lists |= matches!(raw, Raw::List(_));
+        if let Some(missing) = &mut self.missing {
+            if content.is_missing() {
+                missing.insert(doc)
+            } else {
+                missing.remove(doc)
+            };
+        }
+        self.columns.set(doc, content);
     }
 }
 

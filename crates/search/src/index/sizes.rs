@@ -68,8 +68,12 @@ impl Index {
         self.text.terms()
     }
 
-    /// How many pairs of a term and a document.
+    /// How many pairs of a term and a document, and how many vectors.
     pub fn records(&self) -> u64 {
-        self.text.records()
+        let vectors = self.fields.iter().map(|field| match &field.columns {
+            Columns::Vector(vectors) => vectors.len() as u64,
+            _ => 0,
+        });
+        self.text.records() + vectors.sum::<u64>()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::lexer::Token;
 use super::parser::{Parser, unescape};
-use super::values::option_error;
+use super::values::{not_a_number, option_error};
 use super::{Kind, Nearest, Node, Within};
 use crate::arguments::parse;
 use crate::definition::{VectorAlgorithm, VectorOptions};
@@ -80,7 +80,11 @@ impl<'q> Parser<'q> {
             self.note(*at, knn);
             return Err(self.error_at(*at));
         }
-        let Some(count) = parse::<u64>(self.item_value(count.0)?) else {
+        let value = self.item_value(count.0)?;
+        let Some(count) = parse::<u64>(value) else {
+            if let Some(name) = count.0.strip_prefix(b"$") {
+                return Err(not_a_number(value, name));
+            }
             self.note(count.1, count.0);
             return Err(self.error_at(count.1));
         };

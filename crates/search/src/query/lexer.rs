@@ -47,6 +47,8 @@ pub(super) struct Lexer<'q> {
     pub(super) at: usize,
     /// Dialect 1 has no parameters, comparisons and wildcards.
     pub(super) is_first_dialect: bool,
+    /// Only behind a field do `<` and its like compare. Elsewhere they stand between words as other signs do.
+    pub(super) is_behind_field: bool,
 }
 
 impl<'q> Lexer<'q> {
@@ -56,6 +58,7 @@ impl<'q> Lexer<'q> {
 
     /// The next token and where it begins.
     pub(super) fn next(&mut self) -> (Token<'q>, usize) {
+        let mut compares = std::mem::take(&mut self.is_behind_field) && !self.is_first_dialect;
         loop {
             let start = self.at;
             let Some(byte) = self.peek_byte(0) else { return (Token::End, start) };
@@ -67,6 +70,7 @@ impl<'q> Lexer<'q> {
                 return (self.with_star(word, false), start);
             }
             self.at += 1;
+            let is_wide = self.peek_byte(0) == Some(b'=');
             let token = match byte {
                 b'$' if self.is_parameter() => {
                     let name = Text::Param(self.word());
@@ -89,25 +93,27 @@ impl<'q> Lexer<'q> {
                     None => Token::Sign(b'"'),
                 },
                 b'@' if self.peek_byte(0).is_some_and(|next| !is_separator(next)) => {
+                    self.is_behind_field = true;
                     Token::Field(self.word())
                 }
                 b'=' if self.peek_byte(0) == Some(b'>') && self.opens(1) => {
                     self.at += 1;
                     Token::Arrow
                 }
-                b'=' | b'!' | b'<' | b'>' if !self.is_first_dialect => {
-                    let wide = self.peek_byte(0) == Some(b'=');
-                    if !wide && matches!(byte, b'=' | b'!') {
-                        continue;
-                    }
-                    self.at += usize::from(wide);
+                b'=' | b'!' | b'<' | b'>'
+                    if compares && (is_wide || matches!(byte, b'<' | b'>')) =>
+                {
+                    self.at += usize::from(is_wide);
                     Token::Compare(&self.query[start..self.at])
                 }
                 b'|' | b'(' | b')' | b'-' | b'~' | b':' | b';' | b'[' | b']' | b'{' | b'}' => {
                     Token::Sign(byte)
                 }
                 // Spaces, and signs without a meaning.
-                _ => continue,
+                _ => {
+                    compares &= byte.is_ascii_whitespace();
+                    continue;
+                }
             };
             return (token, start);
         }
@@ -147,6 +153,15 @@ impl<'q> Lexer<'q> {
         }
         let word = self.word();
         (!word.is_empty()).then_some(Text::Word(word))
+    }
+
+    /// Two quotation marks, if they stand here.
+    fn empty_text(&mut self) -> Option<Text<'q>> {
+        let is_there = matches!(self.query[self.at..], [b'"', b'"', ..] | [b'\'', b'\'', ..]);
+        (is_there && !self.is_first_dialect).then(|| {
+            self.at += 2;
+            Text::Word(b"")
+        })
     }
 
     fn with_star(&mut self, text: Text<'q>, star_before: bool) -> Token<'q> {
@@ -195,7 +210,7 @@ impl<'q> Lexer<'q> {
             self.at += 1;
         }
         let signs = self.at - before + 1;
-        if let Some(text) = self.text()
+        if let Some(text) = self.text().or_else(|| self.empty_text())
             && self.query[self.at..].starts_with(&b"%%%"[..signs])
         {
             self.at += signs;

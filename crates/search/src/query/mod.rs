@@ -4,6 +4,7 @@ mod attributes;
 mod expansion;
 mod explain;
 mod lexer;
+mod outline;
 mod parser;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ mod values;
 use std::sync::Arc;
 
 pub(crate) use expansion::Expansion;
+pub use outline::Part;
 
 use crate::definition::Language;
 use crate::error::{SearchError, text};

@@ -4,6 +4,8 @@
 //! what follows directly, with patterns behind that. In dialect 1 words beside each other bind most, then `|`, then everything else
 //! that stands side by side; a field belongs to all alternatives, and `-` and `~` to the whole rest.
 
+use std::collections::BTreeSet;
+
 use super::expansion::Expander;
 use super::lexer::{Lexer, Text, Token};
 use super::{Dialect, Kind, NODES_MAX, Nearest, Node, Query, QueryOptions};
@@ -45,7 +47,7 @@ impl Query {
         let mut parser = Parser {
             definition,
             options,
-            lexer: Lexer { query, at: 0, is_first_dialect },
+            lexer: Lexer { query, at: 0, is_first_dialect, is_behind_field: false },
             next: None,
             last: 0,
             near: b"",
@@ -383,7 +385,7 @@ impl<'q> Parser<'q> {
             let value = self.value(word)?;
             let one = match word {
                 _ if self.options.language == Language::Chinese && !value.is_ascii() => {
-                    self.phrase(value)?
+                    self.chinese_word(value)?
                 }
                 Text::Word(_) => self.word(&text(value)),
                 // A parameter is one word, whatever signs it has.
@@ -392,6 +394,19 @@ impl<'q> Parser<'q> {
             node = Node::and(node, one);
             if !self.is_first_dialect() {
                 break;
+            }
+        }
+        Ok(node)
+    }
+
+    /// Its characters in a row, or those of a word that means the same.
+    fn chinese_word(&mut self, word: &[u8]) -> Result<Option<Node>, SearchError> {
+        let mut node = self.phrase(word)?;
+        let groups = self.definition.synonyms.groups(&self.lower(Text::Word(word))?);
+        let others: BTreeSet<_> = groups.iter().flat_map(|group| group.words.iter()).collect();
+        for other in others {
+            if !self.options.verbatim && other.as_bytes() != word {
+                node = Node::or(node, self.phrase(other.as_bytes())?);
             }
         }
         Ok(node)

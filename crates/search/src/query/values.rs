@@ -7,7 +7,7 @@ use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
-use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX, is_place};
+use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX};
 use crate::shape::{Relation, Shape, Surface};
 use crate::text::is_separator;
 
@@ -57,13 +57,7 @@ impl<'q> Parser<'q> {
                     [self.number(longitude)?, self.number(latitude)?, self.number(radius)?];
                 let unit = GeoUnit::named(self.item_value(unit.0)?);
                 let unit = unit.ok_or(SearchError::new("Invalid GeoFilter unit"))?;
-                if radius <= 0.0 || !radius.is_finite() {
-                    return Err(SearchError::new("Invalid GeoFilter radius"));
-                }
-                if !is_place((longitude, latitude)) {
-                    return Err(SearchError::new("Invalid GeoFilter lat/lon"));
-                }
-                Ok(Node::new(Kind::Geo(name, Circle { longitude, latitude, radius, unit })))
+                Ok(Node::new(Kind::Geo(name, Circle::new((longitude, latitude), radius, unit)?)))
             }
             // One too many, or the bracket came too early.
             [.., _, _, _, _] => Err(self.error_with(items[4])),
@@ -131,7 +125,8 @@ impl<'q> Parser<'q> {
         let is_gap = |byte: &u8| byte.is_ascii_whitespace() || *byte == b',';
         let (mut at, mut items) = (start, Vec::new());
         for item in query[start..start + len].split(is_gap) {
-            if !item.is_empty() {
+            // A plus that stands alone says nothing.
+            if !matches!(item, b"" | b"+") {
                 // Nothing between brackets has more parts than this.
                 if items.len() >= 16 {
                     return Err(self.error_with((item, at)));
@@ -172,9 +167,7 @@ impl<'q> Parser<'q> {
         match (parse::<f64>(value).filter(|value| !value.is_nan()), written) {
             (Some(value), _) => Ok(sign * value),
             (None, [b'$', name @ ..]) if self.options.dialect != super::Dialect::One => {
-                let (value, name) = (text(value), text(name));
-                let text = format!("Invalid numeric value ({value}) for parameter `{name}`");
-                Err(SearchError::new(text))
+                Err(not_a_number(value, name))
             }
             (None, _) => Err(self.error_with(item)),
         }
@@ -354,6 +347,15 @@ fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
         (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),
         (true, true) => TagValue::Pattern(Pattern::Infix(tag)),
     }
+}
+
+/// A parameter of this name has this value.
+pub(super) fn not_a_number(value: &[u8], name: &[u8]) -> SearchError {
+    SearchError::new(format!(
+        "Invalid numeric value ({}) for parameter `{}`",
+        text(value),
+        text(name)
+    ))
 }
 
 pub(super) fn vector_error(why: impl AsRef<str>) -> SearchError {

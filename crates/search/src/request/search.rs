@@ -8,7 +8,7 @@ use crate::arguments::{Arguments, parse};
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
 use crate::excerpt::{Excerpts, Marker};
-use crate::fields::{Circle, GeoUnit, Range, is_place};
+use crate::fields::{Circle, GeoUnit, Range};
 use crate::hits::Hits;
 use crate::index::Index;
 use crate::plan::Scorer;
@@ -222,13 +222,7 @@ fn geo_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
     let radius = number(radius, "<radius>")?;
     let unknown = || SearchError::new(format!("Unknown distance unit {}", text(unit)));
     let unit = GeoUnit::named(unit).ok_or_else(unknown)?;
-    if radius <= 0.0 || !radius.is_finite() {
-        return Err(SearchError::new("Invalid GeoFilter radius"));
-    }
-    if !is_place((longitude, latitude)) {
-        return Err(SearchError::new("Invalid GeoFilter lat/lon"));
-    }
-    Ok(Kind::Geo(name.into(), Circle { longitude, latitude, radius, unit }))
+    Ok(Kind::Geo(name.into(), Circle::new((longitude, latitude), radius, unit)?))
 }
 
 /// `RETURN count field [AS name] …`

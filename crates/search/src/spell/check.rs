@@ -1,6 +1,6 @@
 //! Looks for the words that a client may have meant.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::Dictionaries;
 use crate::arguments::{Arguments, parse};
@@ -24,6 +24,10 @@ const LOOKED_AT_MAX: usize = 10_000;
 /// An `FT.SPELLCHECK` that is being answered.
 #[derive(Debug)]
 pub struct SpellCheck {
+    /// `DIALECT`
+    pub dialect: Dialect,
+    /// `FULLSCOREINFO`: the reply has numbers of documents, not parts of all.
+    pub counts_documents: bool,
     distance: u8,
     include: Vec<Box<[u8]>>,
     exclude: Vec<Box<[u8]>>,
@@ -38,10 +42,39 @@ pub struct SpellCheck {
 /// A word that the index does not have.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Misspelled {
+    /// How many words of the query follow it.
+    pub number: usize,
     /// As the query has it, in lower case.
     pub word: Box<str>,
     /// What may have been meant, with the part of all documents that have it. The best come first.
     pub suggestions: Vec<(f64, Box<[u8]>)>,
+}
+
+impl Misspelled {
+    /// The words that no part of an index has. Each part tells how many documents it has, and what it lacks.
+    pub fn of_all(parts: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
+        let all = parts.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
+        let mut lacking: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
+        for (documents, words) in &parts {
+            words
+                .iter()
+                .for_each(|one| lacking.entry(one.number).or_default().push((*documents, one)));
+        }
+        let together = |same: Vec<(u64, &Misspelled)>| {
+            let mut counts: BTreeMap<&[u8], f64> = BTreeMap::new();
+            for (documents, one) in &same {
+                for (part, word) in &one.suggestions {
+                    *counts.entry(word).or_default() += (part * *documents as f64).round();
+                }
+            }
+            let each = counts.into_iter().map(|(word, count)| (count / all, word.into()));
+            let mut suggestions = each.collect();
+            keep_best(&mut suggestions);
+            Misspelled { suggestions, word: same[0].1.word.clone(), number: same[0].1.number }
+        };
+        let wrong = lacking.into_values().rev().filter(|same| same.len() == parts.len());
+        wrong.map(together).collect()
+    }
 }
 
 impl SpellCheck {
@@ -58,6 +91,8 @@ impl SpellCheck {
         let mut rest = Arguments::new(arguments);
         let query = rest.next().ok_or(SearchError::new("No query string provided"))?;
         let mut check = SpellCheck {
+            dialect: settings.dialect,
+            counts_documents: false,
             distance: 1,
             include: Vec::new(),
             exclude: Vec::new(),
@@ -67,7 +102,6 @@ impl SpellCheck {
             suggestions: Vec::new(),
             found: Vec::new(),
         };
-        let mut dialect = settings.dialect;
         while !rest.is_empty() {
             if rest.has("DISTANCE") {
                 let missing = "DISTANCE arg is given but no DISTANCE comes after";
@@ -94,13 +128,17 @@ impl SpellCheck {
                 list.push(name.into());
             } else if rest.has("DIALECT") {
                 let unfit = "DIALECT requires a non negative integer >=1 and <= 4";
-                let number = rest.next().and_then(parse).and_then(Dialect::new);
-                dialect = number.ok_or(SearchError::new(unfit))?;
+                let number = rest.next().ok_or(SearchError::new("Need an argument for DIALECT"))?;
+                check.dialect =
+                    parse(number).and_then(Dialect::new).ok_or(SearchError::new(unfit))?;
+            } else if rest.has("FULLSCOREINFO") {
+                check.counts_documents = true;
             } else {
                 // Redis takes no notice of other words.
                 rest.next();
             }
         }
+        let dialect = check.dialect;
         let options =
             QueryOptions { dialect, verbatim: true, with_stop_words: true, ..Default::default() };
         let query = Query::parse(query, definition, &options)?;
@@ -172,9 +210,9 @@ impl SpellCheck {
             if self.place > self.include.len() {
                 self.place = 0;
                 self.words.pop_front();
-                self.sort();
+                keep_best(&mut self.suggestions);
                 let suggestions = std::mem::take(&mut self.suggestions);
-                self.found.push(Misspelled { word, suggestions });
+                self.found.push(Misspelled { number: self.words.len(), word, suggestions });
             }
         }
         false
@@ -202,18 +240,17 @@ impl SpellCheck {
         self.suggestions.push((score, word.into()));
         // Now and then, so that many cost neither memory nor time.
         if self.suggestions.len() >= 4 * SUGGESTIONS_MAX {
-            self.sort();
+            keep_best(&mut self.suggestions);
         }
     }
+}
 
-    fn sort(&mut self) {
-        let suggestions = &mut self.suggestions;
-        suggestions.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-        // Dictionaries may have the words of the index.
-        let mut known = std::collections::BTreeSet::new();
-        suggestions.retain(|(_, word)| known.insert(word.clone()));
-        suggestions.truncate(SUGGESTIONS_MAX);
-    }
+fn keep_best(suggestions: &mut Vec<(f64, Box<[u8]>)>) {
+    suggestions.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
+    // Dictionaries may have the words of the index.
+    let mut known = std::collections::BTreeSet::new();
+    suggestions.retain(|(_, word)| known.insert(word.clone()));
+    suggestions.truncate(SUGGESTIONS_MAX);
 }
 
 /// The part of all documents that have a word, if it is in one of these fields.

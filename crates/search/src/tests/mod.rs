@@ -1,5 +1,6 @@
 //! Documents, queries and steps against what Redis Stack answers, and what must hold for all of them.
 
+mod bulk;
 mod parts;
 mod sizes;
 mod slices;

@@ -2,25 +2,27 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::cell::Cell;
 
 use super::*;
 
-/// Counts the bytes that are in use. Each test has a process of its own.
+/// Counts the bytes that each thread has taken and not given back.
 struct Counting;
 
-static BYTES: AtomicUsize = AtomicUsize::new(0);
+thread_local! {
+    static BYTES: Cell<isize> = const { Cell::new(0) };
+}
 
 // SAFETY: all is done by the system's allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        BYTES.fetch_add(layout.size(), Ordering::Relaxed);
+        BYTES.set(BYTES.get() + layout.size() as isize);
         // SAFETY: the caller's promises are the ones that are wanted.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
+        BYTES.set(BYTES.get() - layout.size() as isize);
         // SAFETY: as above.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -57,9 +59,9 @@ fn sizes_are_exact() {
             }
             index
         };
-        let before = BYTES.load(Ordering::Relaxed);
+        let before = BYTES.get();
         let index = index(10_000);
-        let used = (BYTES.load(Ordering::Relaxed) - before) as f64;
+        let used = (BYTES.get() - before) as f64;
         let told = index.sizes().total() as f64;
         let sizes = index.sizes();
         assert!((told / used - 1.0).abs() < 0.03, "{schema}: {told} of {used}, {sizes:?}");

@@ -3,20 +3,19 @@
 use roaring::RoaringBitmap;
 
 use super::Words;
-use super::postings::{Posting, Postings};
+use super::analysis::{Analysis, Terms};
+use super::postings::Postings;
 use super::sound::sound;
 use crate::definition::{Definition, IndexOptions, Language, TextOptions};
 use crate::expand::Trigrams;
+use crate::index::Job;
 use crate::store::{Dictionary, Pieces, vec_bytes};
 
 /// Bytes that a word has at least for its stem to be kept.
 const STEMMED_BYTES_MIN: usize = 4;
 
-/// How much less a stem counts than the word.
-const STEM_WEIGHT: f64 = 0.2;
-
-/// Positions between two texts of a list, so that no phrase is found in both. `SLOP 99` reaches across.
-const LIST_GAP: u32 = 99;
+/// Documents whose words show how to share out the terms.
+const SAMPLED_DOCUMENTS: usize = 8;
 
 /// What a term stands for. Each kind has a dictionary, so they cannot be confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +26,10 @@ pub(crate) enum TermKind {
     Stem,
     /// A code for how it sounds.
     Sound,
+}
+
+impl TermKind {
+    pub(super) const ALL: [TermKind; 3] = [TermKind::Word, TermKind::Stem, TermKind::Sound];
 }
 
 /// Terms with their postings.
@@ -50,24 +53,18 @@ pub(crate) struct TextIndex {
     stems_of: Pieces<u32>,
 }
 
-/// The words of one document.
-#[derive(Debug, Default)]
-pub(crate) struct Analysis {
-    found: Vec<Found>,
-    position: u32,
-    /// Words by their weights.
-    pub(crate) length: u32,
-    /// How often its most frequent word is in it.
-    pub(crate) frequency_max: u32,
+/// The postings of a range of terms. Several can be written side by side.
+struct TermRange<'v> {
+    kind: TermKind,
+    first: u32,
+    postings: &'v mut [Postings],
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
-    kind: TermKind,
-    term: u32,
-    position: u32,
-    frequency: u32,
-    field: u8,
+/// By how much postings have grown.
+#[derive(Debug, Clone, Copy, Default)]
+struct Growth {
+    records: u64,
+    bytes: isize,
 }
 
 impl TextIndex {
@@ -87,51 +84,67 @@ impl TextIndex {
         }
     }
 
-    /// Takes up the words of a text, which is the next one of a document.
+    /// Finds the words of a text, which is the next one of a document.
     pub(crate) fn read(
-        &mut self,
+        &self,
         analysis: &mut Analysis,
         text: &str,
         field: &TextOptions,
-        language: Language,
         definition: &Definition,
     ) {
-        let weight = |weight: f64| (weight as u32).max(1);
-        let frequency = weight(field.weight);
+        let language = analysis.language;
         let mut words = Words::of(text, language);
         while let Some(word) = words.next() {
-            if definition.stop_words.contains(word) {
-                continue;
-            }
-            analysis.position += 1;
-            analysis.length = analysis.length.saturating_add(frequency);
-            let found = Found {
-                kind: TermKind::Word,
-                term: self.words.find_or_add(word.as_bytes()),
-                position: analysis.position,
-                frequency,
-                field: field.bit,
-            };
-            analysis.found.push(found);
-            if field.phonetic
-                && let Some(sound) = sound(word)
-            {
-                let term = self.sounds.find_or_add(sound.as_bytes());
-                analysis.found.push(Found { kind: TermKind::Sound, term, ..found });
-            }
-            if field.no_stem || word.len() < STEMMED_BYTES_MIN {
-                continue;
-            }
-            let stem = if language == definition.language {
-                self.known_stem(found.term, word, language)
-            } else {
-                self.find_stem(word, language)
-            };
-            if let Some(term) = stem {
-                let frequency = weight(field.weight * STEM_WEIGHT);
-                analysis.found.push(Found { kind: TermKind::Stem, term, frequency, ..found });
+            if !definition.stop_words.contains(word) {
+                analysis.add_word(word, self.known_terms(word, field, language, definition), field);
             }
         }
+    }
+
+    /// The terms of a word, if all have numbers.
+    fn known_terms(
+        &self,
+        word: &str,
+        field: &TextOptions,
+        language: Language,
+        definition: &Definition,
+    ) -> Option<Terms> {
+        let term = self.words.terms.find(word.as_bytes())?;
+        let stem = match has_stem(word, field) {
+            false => None,
+            true if language == definition.language => {
+                self.stems_of.get(term)?.checked_sub(1)?.checked_sub(1)
+            }
+            true => match language.stem(word) {
+                stem if stem == word => None,
+                stem => Some(self.stems.terms.find(stem.as_bytes())?),
+            },
+        };
+        let sound = match field.phonetic.then(|| sound(word)).flatten() {
+            Some(sound) => Some(self.sounds.terms.find(sound.as_bytes())?),
+            None => None,
+        };
+        Some([Some(term), stem, sound])
+    }
+
+    /// Gives numbers to the terms of a document that have none.
+    pub(crate) fn add_terms(&mut self, analysis: &mut Analysis, definition: &Definition) {
+        if analysis.new_words.is_empty() {
+            return;
+        }
+        let language = analysis.language;
+        for (word, position, field) in std::mem::take(&mut analysis.new_words) {
+            let term = self.words.find_or_add(word.as_bytes());
+            let stem = match has_stem(&word, &field) {
+                false => None,
+                true if language == definition.language => self.known_stem(term, &word, language),
+                true => self.find_stem(&word, language),
+            };
+            let sound = field.phonetic.then(|| sound(&word)).flatten();
+            let sound = sound.map(|sound| self.sounds.find_or_add(sound.as_bytes()));
+            analysis.add_terms([Some(term), stem, sound], position, &field);
+        }
+        analysis.sort();
     }
 
     /// The number of a word's stem, if that is something else.
@@ -152,42 +165,54 @@ impl TextIndex {
         }
     }
 
-    /// Takes up the empty text, which can be asked for if the field says so.
-    pub(crate) fn read_empty(&mut self, analysis: &mut Analysis, field: &TextOptions) {
-        analysis.position += 1;
-        let (term, position) = (self.words.find_or_add(b""), analysis.position);
-        let found = Found { kind: TermKind::Word, term, position, frequency: 1, field: field.bit };
-        analysis.found.push(found);
+    /// Notes under a document's number what was read of it. All its terms have numbers.
+    pub(crate) fn insert(&mut self, doc: u32, analysis: &Analysis, options: IndexOptions) {
+        let growths = self.ranges().map(|range| range.insert([(doc, analysis)], options));
+        growths.into_iter().for_each(|growth| self.grow(growth));
     }
 
-    /// Notes under a document's number what was read of it.
-    pub(crate) fn insert(&mut self, doc: u32, analysis: &mut Analysis, options: IndexOptions) {
-        analysis.found.sort_unstable();
-        let mut positions = Vec::new();
-        for same in analysis.found.chunk_by(|a, b| (a.kind, a.term) == (b.kind, b.term)) {
-            let mut posting = Posting { doc, frequency: 0, fields: 0 };
-            positions.clear();
-            for found in same {
-                posting.frequency = posting.frequency.saturating_add(found.frequency);
-                posting.fields |= 1 << found.field;
-                positions.push(found.position);
+    /// The same for many documents, in about so many jobs for each kind of terms. The caller has them done.
+    pub(crate) fn insert_all(
+        &mut self,
+        documents: &[(u32, Analysis)],
+        options: IndexOptions,
+        parts: usize,
+        run: impl FnOnce(Vec<Job<'_>>),
+    ) {
+        let mut ranges = Vec::new();
+        for mut rest in self.ranges().into_iter().filter(|range| !range.postings.is_empty()) {
+            let sampled = documents.iter().take(SAMPLED_DOCUMENTS);
+            let mut terms: Vec<u32> = sampled.flat_map(|(_, one)| one.terms(rest.kind)).collect();
+            terms.sort_unstable();
+            for first in terms.iter().step_by(terms.len().div_ceil(parts).max(1)).skip(1) {
+                let (lower, upper) = rest.postings.split_at_mut((first - rest.first) as usize);
+                ranges.push(TermRange { postings: lower, ..rest });
+                rest = TermRange { kind: rest.kind, first: *first, postings: upper };
             }
-            if options.no_frequencies {
-                posting.frequency = 1;
-            }
-            if options.no_fields {
-                posting.fields = u128::MAX;
-            }
-            if options.no_offsets {
-                positions.clear();
-            }
-            analysis.frequency_max = analysis.frequency_max.max(posting.frequency);
-            let Found { kind, term, .. } = same[0];
-            let postings = &mut self.vocabulary_mut(kind).postings[term as usize];
-            let change = postings.insert(posting, &positions);
-            self.postings_bytes = self.postings_bytes.wrapping_add_signed(change);
-            self.records += 1;
+            ranges.push(rest);
         }
+        let mut growths = vec![Growth::default(); ranges.len()];
+        let jobs = ranges.into_iter().zip(&mut growths).map(|(range, growth)| {
+            let documents = documents.iter().map(|(doc, analysis)| (*doc, analysis));
+            Box::new(move || *growth = range.insert(documents, options)) as Job<'_>
+        });
+        run(jobs.collect());
+        growths.into_iter().for_each(|growth| self.grow(growth));
+    }
+
+    /// All terms of each kind.
+    fn ranges(&mut self) -> [TermRange<'_>; 3] {
+        let all = [
+            (TermKind::Word, &mut self.words),
+            (TermKind::Stem, &mut self.stems),
+            (TermKind::Sound, &mut self.sounds),
+        ];
+        all.map(|(kind, terms)| TermRange { kind, first: 0, postings: &mut terms.postings })
+    }
+
+    fn grow(&mut self, growth: Growth) {
+        self.records += growth.records;
+        self.postings_bytes = self.postings_bytes.wrapping_add_signed(growth.bytes);
     }
 
     /// The documents with a term.
@@ -285,10 +310,31 @@ impl Default for SweepPlace {
     }
 }
 
-impl Analysis {
-    /// The next text is another one of the same field.
-    pub(crate) fn next_of_list(&mut self) {
-        self.position += LIST_GAP;
+fn has_stem(word: &str, field: &TextOptions) -> bool {
+    !field.no_stem && word.len() >= STEMMED_BYTES_MIN
+}
+
+impl TermRange<'_> {
+    fn insert<'a>(
+        self,
+        documents: impl IntoIterator<Item = (u32, &'a Analysis)>,
+        options: IndexOptions,
+    ) -> Growth {
+        let terms = self.first..self.first + self.postings.len() as u32;
+        let (mut growth, mut positions) = (Growth::default(), Vec::new());
+        for (doc, analysis) in documents {
+            analysis.postings(
+                (self.kind, &terms),
+                (doc, options),
+                &mut positions,
+                |term, posting, positions| {
+                    growth.bytes +=
+                        self.postings[(term - self.first) as usize].insert(posting, positions);
+                    growth.records += 1;
+                },
+            );
+        }
+        growth
     }
 }
 

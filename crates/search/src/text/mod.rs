@@ -1,12 +1,14 @@
 //! `TEXT` fields: words, their stems, and where they stand.
 
+mod analysis;
 mod index;
 mod postings;
 mod sound;
 mod stop_words;
 mod tokenizer;
 
-pub(crate) use index::{Analysis, SweepPlace, TermKind, TextIndex};
+pub(crate) use analysis::Analysis;
+pub(crate) use index::{SweepPlace, TermKind, TextIndex};
 pub(crate) use postings::{Postings, Reader};
 pub(crate) use sound::sound;
 pub use stop_words::StopWords;

@@ -88,8 +88,8 @@ impl Postings {
         }
         let entry = Entry { posting, positions: &encoded };
         let before = vec_bytes(&self.blocks);
-        let at = self.blocks.partition_point(|block| block.last < posting.doc);
-        let changed = if at < self.blocks.len() {
+        let changed = if self.blocks.last().is_some_and(|last| last.last >= posting.doc) {
+            let at = self.blocks.partition_point(|block| block.last < posting.doc);
             self.insert_late(at, entry)
         } else {
             match self.blocks.last_mut() {

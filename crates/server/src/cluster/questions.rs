@@ -86,8 +86,10 @@ pub(crate) async fn ask_all<Q: Question>(
         let others =
             plan.others.into_iter().map(|other| other.ask(&asker, (Q::KIND, words), deadline));
         let others: Vec<_> = others.collect();
-        let own = question.look(call, &plan.own).await?;
-        let mut answers = vec![own];
+        let mut answers = Vec::new();
+        if !plan.own.is_empty() {
+            answers.push(question.look(call, &plan.own).await?);
+        }
         for other in others {
             // The task ends with the node, or with its answer.
             let Ok(Some((slots, bytes))) = other.await else { continue };

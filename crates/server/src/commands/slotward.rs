@@ -240,6 +240,12 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             kind if kind == search::Tags::KIND.as_bytes() => {
                 questions::answer::<search::Tags>(call).await
             }
+            kind if kind == search::Info::KIND.as_bytes() => {
+                questions::answer::<search::Info>(call).await
+            }
+            kind if kind == search::Spelling::KIND.as_bytes() => {
+                questions::answer::<search::Spelling>(call).await
+            }
             kind if kind == search::DropDocuments::KIND.as_bytes() => {
                 questions::answer::<search::DropDocuments>(call).await
             }

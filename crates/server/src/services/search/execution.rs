@@ -1,20 +1,23 @@
 //! Running queries over the indexes of this node, a stretch at a time.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
 use slotward_search::{Batch, Column, Definition, Dialect, Run, SearchError, Value};
 use slotward_types::{Slot, slot_of};
 
+use super::commands::warnings::Warnings;
 use super::feed::Fed;
 use super::shown::value_at;
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
 
-/// A query helps with keys that are older than their index for so long. Small data sets are complete at once.
+/// The first query helps for so long with keys that are older than its index. Small data sets are complete at once.
 const SCAN_PATIENCE: Duration = Duration::from_millis(50);
 /// Steps of a query between which others have their turns.
 const STEPS: u32 = 4096;
@@ -33,12 +36,17 @@ pub(super) async fn rest(call: &NodeCall<'_>) {
     }
 }
 
-/// Has everything indexed that has been written before.
-pub(super) async fn catch_up(call: &mut NodeCall<'_>) {
+/// Has everything indexed that has been written before, for a look at this index.
+pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
     let (until, begun) = (search.now(), Instant::now());
     loop {
-        let scans = begun.elapsed() < SCAN_PATIENCE;
+        let mut scans =
+            search.is_scanning(index) && !index.is_slow_to_build.load(Ordering::Relaxed);
+        if scans && begun.elapsed() > SCAN_PATIENCE {
+            index.is_slow_to_build.store(true, Ordering::Relaxed);
+            scans = false;
+        }
         if let Some(locked) = &mut call.held {
             // A transaction holds all slots, and nobody else goes on meanwhile.
             if let Fed::More = step(&search, Some(locked), until, scans) {
@@ -67,9 +75,20 @@ pub(super) async fn catch_up(call: &mut NodeCall<'_>) {
 
 fn step(search: &Search, mut held: Option<&mut Locked<'static>>, until: u64, scans: bool) -> Fed {
     match search.feed(held.as_deref_mut(), until) {
-        Fed::Done if scans => search.scan(held),
+        Fed::Done if scans => search.scan(held, None),
         fed => fed,
     }
+}
+
+/// Where the time of a query has gone.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Spent {
+    /// To find so many documents in the index.
+    pub(super) index: Duration,
+    pub(super) documents: u64,
+    /// To read so many of them.
+    pub(super) loads: Duration,
+    pub(super) loaded: u64,
 }
 
 /// A query that is being answered.
@@ -83,6 +102,9 @@ pub(super) struct Looking {
     begun: Instant,
     /// It ended before it had seen all documents.
     pub(super) timed_out: bool,
+    /// The index was being built when it looked.
+    was_incomplete: bool,
+    pub(super) spent: Spent,
 }
 
 impl Looking {
@@ -105,7 +127,24 @@ impl Looking {
             .map(|(at, (_, name))| (at, source_of(&definition, name).into()));
         let loads = loads.collect();
         let time_max = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        Looking { index, run, loads, dialect, time_max, begun: Instant::now(), timed_out: false }
+        let (begun, spent) = (Instant::now(), Spent::default());
+        Looking {
+            index,
+            run,
+            loads,
+            dialect,
+            time_max,
+            begun,
+            timed_out: false,
+            was_incomplete: false,
+            spent,
+        }
+    }
+
+    /// Why documents may be missing.
+    pub(super) fn warnings(&self) -> Warnings {
+        let is_incomplete = self.was_incomplete;
+        Warnings { timed_out: self.timed_out, is_incomplete, is_truncated: self.run.is_truncated() }
     }
 
     /// Its time counts from now.
@@ -115,13 +154,20 @@ impl Looking {
 
     /// Finds more documents. Says whether there may be others, and there is time for them.
     pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) -> bool {
+        self.was_incomplete |= call.node.search.is_scanning(&self.index);
+        let (begun, before) = (Instant::now(), batch.rows.len());
         let (has_more, keys) = self.index.look(|content| {
             let has_more = self.run.step(&content.index, STEPS, batch);
             let key = |row: &(_, f64)| content.key(row.0).map(Box::from);
             (has_more, (!self.loads.is_empty()).then(|| batch.rows.iter().map(key).collect()))
         });
+        let (found_at, rows) = (Instant::now(), (batch.rows.len() - before) as u64);
+        self.spent.index += found_at - begun;
+        self.spent.documents += rows;
         if let Some(keys) = keys {
             self.complete(call, batch, keys).await;
+            self.spent.loads += found_at.elapsed();
+            self.spent.loaded += rows;
         }
         self.timed_out = has_more && self.time_max.is_some_and(|max| self.begun.elapsed() > max);
         if !has_more || self.timed_out {

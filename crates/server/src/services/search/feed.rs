@@ -4,16 +4,18 @@
 //! see what was written before them. Only one does it at a time. He only *tries* slots, so nobody who holds
 //! a slot waits for him in vain. For a slot that is taken one waits with empty hands.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, ValueRef};
-use slotward_types::{Slot, UnixMillis};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_search::Threads;
+use slotward_types::Slot;
 
 use super::Search;
 use super::copied::Copied;
+use super::helpers::Helpers;
 use super::index::SearchIndex;
 use super::linking::link_many;
 use crate::platform::barrier::Participant;
@@ -21,7 +23,7 @@ use crate::platform::clock;
 use crate::platform::threads::{Courtesy, stand_back};
 
 /// For so long documents are indexed before others have their turn.
-const STRETCH: Duration = Duration::from_micros(250);
+pub(super) const STRETCH: Duration = Duration::from_micros(250);
 /// So many keys wake the thread.
 const KEYS_TO_WAKE: usize = 256;
 /// The thread looks for keys after so long, and less and less often while there are none.
@@ -43,13 +45,6 @@ pub(crate) enum Fed {
     Blocked(Slot),
 }
 
-/// Where the scan for keys is that are older than their index. It goes around the slots for as long as an index
-/// needs it.
-#[derive(Debug, Default)]
-pub(super) struct Scan {
-    cursor: u64,
-}
-
 /// What indexes get of a key.
 type Copies = Vec<(Arc<SearchIndex>, Option<Copied>)>;
 
@@ -57,10 +52,10 @@ impl Search {
     /// Indexes keys that had changed at this moment ([`Search::now`]), for a stretch. The caller is inside the
     /// barrier, and may hold slots.
     pub(crate) fn feed(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> Fed {
-        if !self.inbox.is_behind(until) && self.feeding.try_lock().is_some() {
+        if !self.inbox.is_behind(until) && self.in_flight.try_read().is_some() {
             return Fed::Done;
         }
-        let _feeding = self.feeding.lock();
+        let _feeding = (self.feeding.lock(), self.in_flight.write());
         let begun = Instant::now();
         while self.inbox.is_behind(until) {
             let Some(key) = self.inbox.take() else { break };
@@ -108,78 +103,6 @@ impl Search {
         indexes.into_iter().map(|index| (index.clone(), copy(&index))).collect()
     }
 
-    /// Looks for keys that are older than their index, for a stretch. The caller is inside the barrier, and may
-    /// hold slots.
-    pub(crate) fn scan(&self, mut held: Option<&mut Locked<'static>>) -> Fed {
-        let mut scan = self.feeding.lock();
-        let (begun, now) = (Instant::now(), clock::unix_now());
-        loop {
-            let position = self.scanned.load(Ordering::Relaxed);
-            if position >= self.scan_until.load(Ordering::Relaxed) {
-                return Fed::Done;
-            }
-            let at = (position % u64::from(Slot::COUNT)) as u16;
-            let at = Slot::new(at.into()).expect("it is below the number of slots");
-            // Slots without keys are passed at once.
-            let next = self.keyspace.next_used_slot(DbIndex(0), at);
-            let passed = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
-            if passed > 0 {
-                self.scanned.fetch_add(passed as u64, Ordering::Relaxed);
-                continue;
-            }
-            let copies = match &mut held {
-                Some(locked) if locked.holds(at) => self.copy_some(at, &mut scan, now, locked),
-                _ => match self.keyspace.try_lock(at) {
-                    Some(guard) => self.copy_some(at, &mut scan, now, &mut Locked::from(guard)),
-                    None => return Fed::Blocked(at),
-                },
-            };
-            for (index, document) in copies {
-                index.change(|content| {
-                    if !content.unfit.contains(&document.key) {
-                        content.put(&document.key, Some(&document));
-                    }
-                });
-            }
-            if scan.cursor == 0 {
-                self.scanned.fetch_add(1, Ordering::Relaxed);
-            }
-            if begun.elapsed() > STRETCH {
-                return Fed::More;
-            }
-        }
-    }
-
-    /// Copies some documents of a slot for the indexes that lack them. The slot is held.
-    fn copy_some(
-        &self,
-        slot: Slot,
-        scan: &mut Scan,
-        now: UnixMillis,
-        locked: &mut Locked<'static>,
-    ) -> Vec<(Arc<SearchIndex>, Copied)> {
-        let (db, policy) = (DbIndex(0), ExpiryPolicy::Hide);
-        let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);
-        let (catalog, position) = (self.catalog.read(), self.scanned.load(Ordering::Relaxed));
-        let mut copies = Vec::new();
-        scan.cursor = view.scan_slot(slot, scan.cursor, &mut |entry| {
-            // What waits in the inbox comes from there.
-            if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_))
-                || self.inbox.has(entry.key)
-            {
-                return;
-            }
-            for index in catalog.covering(entry.key) {
-                if index.is_scanned(position) {
-                    continue;
-                }
-                let copy = index.sources.read().copy(entry.key, &entry.value);
-                copies.extend(copy.map(|copy| (index.clone(), copy)));
-            }
-        });
-        copies
-    }
-
     /// Does what indexes have put off, for a stretch. Says whether there is more.
     fn tidy(&self) -> bool {
         let indexes: Vec<_> = self.catalog.read().indexes.values().cloned().collect();
@@ -203,8 +126,7 @@ impl Search {
 
     /// Whether so much waits to be indexed that it goes before what can be put off.
     fn has_documents_waiting(&self) -> bool {
-        self.inbox.len() >= KEYS_TO_WAKE
-            || self.scanned.load(Ordering::Relaxed) < self.scan_until.load(Ordering::Relaxed)
+        self.inbox.len() >= KEYS_TO_WAKE || self.is_any_scanning()
     }
 
     /// Somebody has changed this key. Its slot is held.
@@ -223,11 +145,14 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
     let run = move || {
         stand_back();
         let (mut period, mut courtesy) = (PERIOD, Courtesy::new());
+        let helpers = LazyCell::new(Helpers::start);
         loop {
             let fed = {
                 let _inside = participant.enter();
                 match search.feed(None, u64::MAX) {
-                    Fed::Done => search.scan(None),
+                    Fed::Done if search.is_any_scanning() => {
+                        search.scan(None, helpers.as_ref().map(|all| all as &dyn Threads))
+                    }
                     fed => fed,
                 }
             };

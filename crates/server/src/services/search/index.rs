@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
-use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError};
+use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError, Threads};
 use slotward_types::Slot;
 
 use super::copied::{Copied, Sources};
@@ -25,6 +25,8 @@ pub(crate) struct SearchIndex {
     pub(super) sources: RwLock<Sources>,
     /// All keys from before the index are in it when the scan has passed so many slots.
     pub(super) complete_at: AtomicU64,
+    /// A query has helped to build it, and that was not enough. Later ones do not wait for it.
+    pub(super) is_slow_to_build: AtomicBool,
     /// How many commands have used it.
     pub(crate) uses: AtomicU64,
     /// A bit for each dialect in which it has been asked.
@@ -60,6 +62,7 @@ impl SearchIndex {
                 unfit: HashSet::new(),
             }),
             complete_at: AtomicU64::new(0),
+            is_slow_to_build: AtomicBool::new(false),
             uses: AtomicU64::new(0),
             dialects: AtomicU8::new(0),
             used_at: AtomicU64::new(clock::boot_now().0),
@@ -123,6 +126,12 @@ impl SearchIndex {
         self.complete_at.load(Ordering::Relaxed) <= position
     }
 
+    /// Whether it wants the keys of the slot that follows so many. It gets each slot once, and whole.
+    pub(super) fn is_to_scan(&self, position: u64) -> bool {
+        let left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
+        (1..=u64::from(Slot::COUNT)).contains(&left)
+    }
+
     /// How much of the keys from before the index it has.
     pub(super) fn share(&self, position: u64) -> f64 {
         let missing = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
@@ -147,6 +156,28 @@ impl Content {
         };
         self.keys.set_number(locator, number);
         true
+    }
+
+    /// Takes in documents that the scan has found.
+    pub(super) fn put_old(&mut self, documents: &[Copied], threads: Option<&dyn Threads>) {
+        let (mut new, mut others) = (Vec::new(), Vec::new());
+        for document in documents.iter().filter(|one| !self.unfit.contains(&one.key)) {
+            if threads.is_some() && !self.keys.has(&document.key) && self.index.wants(document) {
+                new.push((self.keys.add(&document.key), document));
+            } else {
+                others.push(document);
+            }
+        }
+        let numbers = threads.map(|threads| self.index.put_new(&new, threads)).unwrap_or_default();
+        for ((locator, document), number) in new.into_iter().zip(numbers) {
+            match number {
+                Some(number) => self.keys.set_number(locator, number),
+                None => others.push(document),
+            }
+        }
+        for document in others {
+            self.put(&document.key, Some(document));
+        }
     }
 
     /// The key of a document that a query has found. `None` if it is gone.

@@ -87,6 +87,11 @@ impl Keys {
         self.by_key.find(self.hasher.hash_one(key), is_it).copied()
     }
 
+    /// Whether the key has a place.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.find(key).is_some()
+    }
+
     /// The document's number, if there is such a document.
     pub(super) fn number(&self, key: &[u8]) -> Option<DocNumber> {
         self.entries[self.find(key)? as usize].number()

@@ -3,10 +3,10 @@
 //! Threads find places side by side, under the index's lock for readers. Each then takes the lock for writers, for
 //! a fraction of that time.
 
-use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use super::helpers::thread_count;
 use super::index::SearchIndex;
 use crate::platform::threads::Courtesy;
 
@@ -14,8 +14,6 @@ use crate::platform::threads::Courtesy;
 const VECTORS_MIN: usize = 256;
 /// So many are linked before the threads end, and other work has its turn.
 const VECTORS_MAX: usize = 2048;
-/// More would only wait for the lock.
-const THREADS_MAX: usize = 8;
 
 /// Links some of the vectors that wait, if they are many, until something else is urgent. Says whether it tried.
 pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync) -> bool {
@@ -37,9 +35,8 @@ pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync
             courtesy.give_way();
         }
     };
-    let threads = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
     thread::scope(|scope| {
-        for _ in 1..threads {
+        for _ in 1..thread_count() {
             // It stands back as this one does. Without it the others do its share.
             let _helper =
                 thread::Builder::new().name("search-link".into()).spawn_scoped(scope, link);

@@ -14,10 +14,12 @@ pub(crate) mod commands;
 mod copied;
 mod execution;
 pub(crate) mod feed;
+mod helpers;
 mod inbox;
 pub(crate) mod index;
 mod keys;
 mod linking;
+mod scan;
 mod shown;
 pub(crate) mod stored;
 
@@ -34,10 +36,10 @@ use crate::platform::lazy_free::LazyFree;
 use crate::services::pressure::Pressure;
 use catalog::Catalog;
 use commands::Cursors;
-use feed::Scan;
 pub(crate) use feed::start;
 use inbox::Inbox;
 pub(crate) use index::SearchIndex;
+use scan::Scan;
 
 /// The indexes of a node.
 pub(crate) struct Search {
@@ -47,6 +49,8 @@ pub(crate) struct Search {
     inbox: Inbox,
     /// Held by whoever moves documents into indexes.
     feeding: Mutex<Scan>,
+    /// Held as well while a key has left the inbox and is not indexed yet.
+    in_flight: RwLock<()>,
     /// How many slots the scan has passed, and how many it is to pass.
     scanned: AtomicU64,
     scan_until: AtomicU64,
@@ -112,6 +116,7 @@ impl Search {
             catalog: RwLock::new(Catalog::new(seed)),
             inbox: Inbox::default(),
             feeding: Mutex::default(),
+            in_flight: RwLock::default(),
             scanned: AtomicU64::new(0),
             scan_until: AtomicU64::new(0),
             bell: Bell::default(),
@@ -215,10 +220,11 @@ impl Search {
         self.bell.ring();
     }
 
-    /// Has all keys looked through for this index. The present slot may be half done, so it comes again.
+    /// Has all keys looked through for this index. The present slot may be half done, so it comes last.
     fn scan_for(&self, index: &SearchIndex) {
         let end = self.scanned.load(Ordering::Relaxed) + u64::from(Slot::COUNT) + 1;
         index.complete_at.store(end, Ordering::Relaxed);
+        index.is_slow_to_build.store(false, Ordering::Relaxed);
         self.scan_until.fetch_max(end, Ordering::Relaxed);
     }
 

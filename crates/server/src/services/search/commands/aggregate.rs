@@ -1,17 +1,20 @@
 //! `FT.AGGREGATE`: rows from the index or from all masters, through the steps.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, Reply};
 use slotward_search::{AggregateRequest, Aggregation, Batch, Locator, Row, Settings};
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, catch_up, refusal, rest};
-use super::lines::{self, Fields, Line, Lines, Warnings, fields_of, loads_all};
-use super::profile::Profile;
+use super::super::execution::{Looking, Spent, catch_up, refusal, rest};
+use super::lines::{self, Fields, Line, Lines, fields_of, loads_all};
+use super::profile::{self, Profile, Profiler};
 use super::settings::{check_time, client_defaults, defaults};
+use super::warnings::Warnings;
 use super::{cursors, find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -29,12 +32,14 @@ pub(super) struct Pipeline {
     /// How many rows there were before a `LIMIT`, if that is known.
     total: Option<u64>,
     pub(super) warnings: Warnings,
+    spent: Spent,
 }
 
 impl Pipeline {
     /// Of steps that have all their rows.
     pub(super) fn new(steps: Option<Aggregation>, lines: Lines) -> Pipeline {
-        Pipeline { looking: None, steps, lines, total: None, warnings: Warnings::default() }
+        let (warnings, spent) = Default::default();
+        Pipeline { looking: None, steps, lines, total: None, warnings, spent }
     }
 
     /// Whether there are no more rows.
@@ -44,7 +49,7 @@ impl Pipeline {
 
     /// Writes rows that have come out, of which there are so many in all.
     pub(super) fn reply(&self, reply: &mut Reply, lines: &[Line], total: u64) {
-        lines::reply(reply, lines, total, self.warnings, self.lines.is_expanded);
+        lines::reply(reply, lines, total, self.warnings, self.lines.form);
     }
 
     /// All rows. If the time runs out, they are made of the documents that were found by then.
@@ -91,24 +96,26 @@ impl Pipeline {
             let ready: Vec<Row> = steps.ready().collect();
             self.lines.add(call, ready).await?;
         }
-        self.warnings.timed_out = looking.timed_out;
+        (self.warnings, self.spent) = (looking.warnings(), looking.spent);
         if !has_more && !looking.timed_out {
             self.looking = None;
         }
-        check_time(call, self.warnings.timed_out)
+        Ok(())
     }
 }
 
 /// What a master has made of its documents for an `FT.AGGREGATE`: see [`Aggregation::into_part`].
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Share {
     /// How many rows it had before it cut some off.
     pub(super) total: u64,
     /// Rows, as [`Row::write`] has them.
+    #[serde(with = "questions::as_bytes")]
     pub(super) rows: Vec<u8>,
     /// `LOAD *`: all fields of each row's document.
     pub(super) fields: Vec<Fields>,
     pub(super) warnings: Warnings,
+    pub(super) profile: Option<Profile>,
     /// Why there is no answer, such as an expression that cannot be evaluated. To ask again would not help.
     pub(super) error: Option<String>,
 }
@@ -131,7 +138,7 @@ async fn begin(
     request: &AggregateRequest,
     slots: Option<&SlotRanges>,
 ) -> Looking {
-    catch_up(call).await;
+    catch_up(call, index).await;
     let run = index.look(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
@@ -154,22 +161,22 @@ pub(super) async fn find_share(
     index: &Arc<SearchIndex>,
     words: Args<'_>,
     slots: Option<&SlotRanges>,
+    is_profiled: bool,
 ) -> Share {
-    let mut share = Share::default();
-    match fill_share(call, index, words, slots, &mut share).await {
-        Ok(()) => share,
-        Err(error) => Share { error: Some(error.to_string()), ..Share::default() },
-    }
+    let share = make_share(call, index, words, slots, is_profiled).await;
+    share.unwrap_or_else(|error| Share { error: Some(error.to_string()), ..Share::default() })
 }
 
-async fn fill_share(
+async fn make_share(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     words: Args<'_>,
     slots: Option<&SlotRanges>,
-    share: &mut Share,
-) -> CommandResult {
+    is_profiled: bool,
+) -> Result<Share, CmdError> {
+    let (mut share, begun) = (Share::default(), Instant::now());
     let request = parse(call, index, words, &defaults(call))?;
+    let profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
     let mut looking = begin(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_part();
@@ -205,16 +212,19 @@ async fn fill_share(
         }
     }
     share.total = steps.total().unwrap_or_default();
-    let is_incomplete = call.node.search.is_scanning(index);
-    share.warnings = Warnings { timed_out: looking.timed_out, is_incomplete };
-    Ok(())
+    share.warnings = looking.warnings();
+    if let Some(profiler) = profiler {
+        let done = (looking.spent, share.warnings);
+        share.profile = Some(profiler.finish(call, index, slots, done).await);
+    }
+    Ok(share)
 }
 
 /// `FT.AGGREGATE name query …`
 pub(super) async fn aggregate(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     let words = call.argv.from(2);
-    run(call, index, words, None).await
+    run(call, index, words, false).await
 }
 
 /// Answers an aggregation, and says how long it has taken if somebody wants to know.
@@ -222,62 +232,58 @@ pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
     words: Args<'_>,
-    mut profile: Option<Profile>,
+    is_profiled: bool,
 ) -> CommandResult {
+    let begun = Instant::now();
     let request = parse(call, &index, words, &client_defaults(call))?;
-    if let Some(profile) = &mut profile {
-        profile.parsed(&request.query, &index.definition());
-    }
     let cursor = request.cursor;
-    if cursor.is_some() && profile.is_some() {
+    if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
     index.note_dialect(request.options.dialect);
     let lines = Lines::new(&request, &index, call.live.data.string_bytes_max);
+    let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
-        ask_masters(call, &index, request, lines, words).await?
+        let words = questions::query(call, &index, words, is_profiled);
+        let mut shares =
+            ask_all(call, &questions::Aggregate(words.clone()), words.as_args()).await?;
+        profiles.extend(shares.iter_mut().filter_map(|share| share.profile.take()));
+        merge(call, request, lines, shares).await?
     } else {
+        profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
         let looking = Some(begin(call, &index, &request, None).await);
-        let is_incomplete = call.node.search.is_scanning(&index);
-        let warnings = Warnings { timed_out: false, is_incomplete };
-        Pipeline {
-            looking,
-            warnings,
-            ..Pipeline::new(Some(request.aggregation.nearest_first()), lines)
-        }
+        Pipeline { looking, ..Pipeline::new(Some(request.aggregation.nearest_first()), lines) }
     };
     if let Some(options) = cursor {
         return cursors::open(call, &index, pipeline, options).await;
     }
     let lines = pipeline.all(call).await?;
-    let total = pipeline.total.unwrap_or(lines.len() as u64);
-    profile.iter().for_each(|profile| profile.begin(call.reply));
-    pipeline.reply(call.reply, &lines, total);
-    if let Some(profile) = profile {
-        profile.end(call.reply, lines.len() as u64, pipeline.warnings.timed_out);
+    check_time(call, pipeline.warnings.timed_out && !is_profiled)?;
+    if let Some(profiler) = profiler {
+        profiles
+            .push(profiler.finish(call, &index, None, (pipeline.spent, pipeline.warnings)).await);
     }
+    let total = pipeline.total.unwrap_or(lines.len() as u64);
+    let profiles = (&profiles[..], begun, "Steps");
+    profile::reply(call.reply, profiles, |out| pipeline.reply(out, &lines, total));
     Ok(())
 }
 
-/// Has each master run the first steps, and puts their rows together for the others.
-async fn ask_masters(
+/// Puts the rows of all masters together for the other steps.
+async fn merge(
     call: &mut NodeCall<'_>,
-    index: &SearchIndex,
     request: AggregateRequest,
     mut lines: Lines,
-    words: Args<'_>,
+    shares: Vec<Share>,
 ) -> Result<Pipeline, CmdError> {
     const STRANGE: &str = "ERR Another node has answered in a form that is not known here";
-    let words = questions::words(call, index, words);
-    let shares = ask_all(call, &questions::Aggregate(words.clone()), words.as_args()).await?;
     let (loads_all, mut warnings, mut total) = (loads_all(&request), Warnings::default(), 0);
     let mut steps = request.aggregation.into_whole();
     for share in shares {
         if let Some(text) = share.error {
             return Err(CmdError::Other(text.into()));
         }
-        warnings.timed_out |= share.warnings.timed_out;
-        warnings.is_incomplete |= share.warnings.is_incomplete;
+        warnings.add(share.warnings);
         total += share.total;
         let (mut input, mut fields) = (&share.rows[..], share.fields.into_iter());
         for number in 1u32.. {
@@ -295,7 +301,6 @@ async fn ask_masters(
             }
         }
     }
-    check_time(call, warnings.timed_out)?;
     // Of rows that are sorted and not grouped, each master has sent its first ones only.
     let total = (total > 0 && !steps.is_grouped()).then_some(total);
     Ok(Pipeline { total, warnings, ..Pipeline::new(Some(steps), lines) })

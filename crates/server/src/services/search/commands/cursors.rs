@@ -10,6 +10,7 @@ use slotward_search::CursorOptions;
 use super::super::SearchIndex;
 use super::aggregate::Pipeline;
 use super::find;
+use super::settings::check_time;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Rows that a cursor gives at once, unless it is told how many.
@@ -39,11 +40,11 @@ struct Cursor {
 }
 
 impl Cursors {
-    /// Forgets those that nobody has read for too long. Their indexes keep old documents for them.
-    pub(crate) fn tidy(&self) {
+    /// Forgets those that nobody has read for too long. Their indexes keep old documents for them. Tells how many went.
+    pub(crate) fn tidy(&self) -> usize {
         let is_over = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
         let over: Vec<_> = self.0.lock().cursors.extract_if(.., is_over).collect();
-        drop(over);
+        over.len()
     }
 
     /// Takes those of an index away. Each keeps it in memory.
@@ -60,16 +61,13 @@ impl Cursors {
         (kept.cursors.len(), own.count())
     }
 
-    /// Keeps the rest of an answer. Gives the number under which it can be read, or 0 if there is none.
+    /// Keeps the rest of an answer. Gives the number under which it can be read.
     pub(super) fn keep(
         &self,
         index: &SearchIndex,
         pipeline: Pipeline,
         options: CursorOptions,
     ) -> Result<u64, CmdError> {
-        if pipeline.is_over() {
-            return Ok(0);
-        }
         if self.count(&index.name).1 >= CURSORS_MAX {
             return Err(CmdError::text("Too many cursors allocated for index"));
         }
@@ -101,25 +99,35 @@ pub(super) async fn open(
     mut pipeline: Pipeline,
     options: CursorOptions,
 ) -> CommandResult {
-    reply_rows(call, &mut pipeline, options.count.unwrap_or(ROWS)).await?;
-    let number = call.node.search.cursors.keep(index, pipeline, options)?;
+    let goes_on = reply_rows(call, &mut pipeline, options.count.unwrap_or(ROWS)).await?;
+    let number =
+        if goes_on { call.node.search.cursors.keep(index, pipeline, options)? } else { 0 };
     call.reply.unsigned(number);
     Ok(())
 }
 
-/// Writes the reply up to the cursor's number.
-async fn reply_rows(call: &mut NodeCall<'_>, from: &mut Pipeline, count: usize) -> CommandResult {
+/// Writes the reply up to the cursor's number. Says whether the cursor stays: as in Redis, it does after each full page.
+async fn reply_rows(
+    call: &mut NodeCall<'_>,
+    from: &mut Pipeline,
+    count: usize,
+) -> Result<bool, CmdError> {
     let lines = from.next(call, count).await?;
+    check_time(call, from.warnings.timed_out)?;
     call.reply.array(2);
     from.reply(call.reply, &lines, lines.len() as u64);
-    Ok(())
+    Ok(lines.len() == count || !from.is_over())
 }
 
-/// `FT.CURSOR READ|DEL name number [COUNT rows]`
+/// `FT.CURSOR READ|DEL|GC name number [COUNT rows]`
 pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(2))?;
     let number = call.int(3).ok().and_then(|number| u64::try_from(number).ok());
     let number = number.ok_or(CmdError::text("Bad cursor ID"))?;
+    if call.is_word(1, "GC") {
+        call.reply.unsigned(call.node.search.cursors.tidy() as u64);
+        return Ok(());
+    }
     let is_read = call.is_word(1, "READ");
     let count = match call.argv.len() {
         _ if call.is_word(1, "DEL") => None,
@@ -132,16 +140,15 @@ pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
         _ => return Err(CmdError::Syntax),
     };
     let search = call.node.search.clone();
-    let mut cursor =
-        search.cursors.take(&index, number).ok_or(CmdError::text("Cursor not found"))?;
+    let unknown = if is_read { "Cursor not found" } else { "Cursor does not exist" };
+    let mut cursor = search.cursors.take(&index, number).ok_or(CmdError::text(unknown))?;
     if !is_read {
         call.reply.ok();
         return Ok(());
     }
-    reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
-    let is_over = cursor.pipeline.is_over();
-    call.reply.unsigned(if is_over { 0 } else { number });
-    if !is_over {
+    let goes_on = reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
+    call.reply.unsigned(if goes_on { number } else { 0 });
+    if goes_on {
         let cursor = Cursor { read_at: Instant::now(), ..cursor };
         search.cursors.0.lock().cursors.insert(number, cursor);
     }

@@ -81,7 +81,7 @@ pub(super) async fn delete_documents(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
 ) -> CommandResult {
-    catch_up(call).await;
+    catch_up(call, index).await;
     let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
     for (number, key) in keys.iter().enumerate() {
         if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {

@@ -15,8 +15,9 @@ use super::super::execution::{read, refusal, source_of};
 use super::super::shown::{content, value_at};
 use super::aggregate::Pipeline;
 use super::lines::{self, Line, Lines};
-use super::search::{self, Hit, INCOMPLETE, TIMED_OUT};
+use super::search::{self, Hit};
 use super::settings::{check_time, defaults};
+use super::warnings::Warnings;
 use super::{find, profile, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -28,8 +29,7 @@ const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Both {
     pub(super) found: [Vec<Candidate>; 2],
-    pub(super) timed_out: [bool; 2],
-    pub(super) is_incomplete: bool,
+    pub(super) warnings: [Warnings; 2],
 }
 
 fn parse(
@@ -52,19 +52,17 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
         for share in ask_all(call, &questions::Hybrid(words.clone()), words.as_args()).await? {
             for (at, found) in share.found.into_iter().enumerate() {
                 both.found[at].extend(found);
-                both.timed_out[at] |= share.timed_out[at];
+                both.warnings[at].add(share.warnings[at]);
             }
-            both.is_incomplete |= share.is_incomplete;
         }
     } else {
         both = look(call, &index, &request, None).await?;
     }
-    check_time(call, both.timed_out.contains(&true))?;
+    check_time(call, both.warnings.iter().any(|one| one.timed_out))?;
     request.keep_best(&mut both.found);
-    let mut warnings: Vec<String> =
-        Vec::from_iter(both.is_incomplete.then(|| INCOMPLETE.to_owned()));
-    for (name, _) in SEARCHES.iter().zip(both.timed_out).filter(|(_, timed_out)| *timed_out) {
-        warnings.push(format!("{TIMED_OUT} ({name})"));
+    let mut warnings = Vec::new();
+    for (name, own) in SEARCHES.iter().zip(both.warnings) {
+        warnings.extend(own.texts().map(|text| format!("{text} ({name})")));
     }
     if let Some(options) = request.steps.cursor {
         return reply_cursors(call, (&index, &request), both.found, options, &warnings);
@@ -113,9 +111,8 @@ async fn look(
     let (definition, mut both) = (index.definition(), Both::default());
     let mut bytes_left = call.live.data.string_bytes_max;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
-        let found = search::look(call, index, &definition, search, slots).await?;
-        both.timed_out[at] = found.timed_out;
-        both.is_incomplete |= found.is_incomplete;
+        let found = search::look(call, index, (&definition, search), slots, None).await?;
+        both.warnings[at] = found.warnings;
         for hit in found.hits {
             // Its document may have gone meanwhile.
             let Some(candidate) = load(call, &definition, request, hit).await else { continue };
@@ -170,14 +167,20 @@ fn reply_cursors(
     warnings: &[String],
 ) -> CommandResult {
     let [key, score]: [Arc<[u8]>; 2] = [b"__key"[..].into(), b"__score"[..].into()];
-    let line = |one: Candidate| {
-        vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())]
+    let line = |one: Candidate| Line {
+        values: vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())],
+        ..Line::default()
     };
     let mut numbers = Vec::new();
     for found in found {
         let mut lines = Lines::new(&request.steps, index, call.live.data.string_bytes_max);
         found.into_iter().try_for_each(|one| lines.push(line(one)))?;
-        numbers.push(call.node.search.cursors.keep(index, Pipeline::new(None, lines), options)?);
+        let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, lines));
+        numbers.push(if pipeline.is_over() {
+            0
+        } else {
+            cursors.keep(index, pipeline, options)?
+        });
     }
     call.reply.map(3);
     for (name, number) in SEARCHES.iter().zip(numbers) {
@@ -192,8 +195,8 @@ fn reply_results(reply: &mut Reply, lines: &[Line]) {
     reply.bulk(b"results");
     reply.array(lines.len());
     for line in lines {
-        reply.map(line.len());
-        for (name, value) in line {
+        reply.map(line.values.len());
+        for (name, value) in &line.values {
             reply.bulk(name);
             lines::reply_value(reply, value, false);
         }

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use slotward_resp::{Protocol, Reply};
-use slotward_search::{
-    Definition, Dialect, Failures, Field, FieldKind, KeyType, Sizes, VectorAlgorithm,
-};
+use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgorithm};
 
 use super::super::execution::catch_up;
-use super::find;
+use super::figures::{Figures, SIZES, Unfit};
+use super::{find, questions};
+use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// What Redis tells of the process that collects its garbage. Here there is none: indexes sweep as they go.
@@ -76,69 +76,69 @@ fn list<T: AsRef<[u8]>>(reply: &mut Reply, items: &[T]) {
 /// `FT.INFO name`. The entries stand in the order of Redis: some clients find them by their places.
 pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
-    catch_up(call).await;
-    let search = call.node.search.clone();
-    let cursors = search.cursors.count(&index.name);
-    let share = search.share(&index);
-    let micros = index.indexing_micros.load(Ordering::Relaxed);
-    let uses = index.uses.load(Ordering::Relaxed);
-    index.look(|content| {
-        let (kept, definition) = (&content.index, content.index.definition());
-        let (documents, records) = (kept.len() as u64, kept.records());
-        let mut reply = Map::new(call.reply);
-        reply.text("index_name", &index.name);
-        reply.put("index_options", |reply| list(reply, &option_names(definition)));
-        reply.map("index_definition", |map| write_definition(map, definition));
-        reply.put("attributes", |reply| {
-            reply.array(definition.fields.len());
-            definition.fields.iter().for_each(|field| write_field(reply, field));
-        });
-        reply.number("num_docs", documents);
-        reply.number("max_doc_id", documents);
-        reply.number("num_terms", kept.terms() as u64);
-        reply.number("num_records", records);
-        write_sizes(&mut reply, &kept.sizes(), content.key_bytes(), kept.terms() as u64);
-        let per = |count: u64, of: u64| count as f64 / of.max(1) as f64;
-        reply.double("records_per_doc_avg", per(records, documents));
-        reply.double("bytes_per_record_avg", per(kept.sizes().postings as u64, records));
-        reply.double("offsets_per_term_avg", 0.0);
-        reply.double("offset_bits_per_record_avg", 0.0);
-        reply.number("hash_indexing_failures", kept.failures().count);
-        reply.double("total_indexing_time", micros as f64 / 1000.0);
-        reply.number("indexing", u64::from(share < 1.0));
-        reply.double("percent_indexed", share);
-        reply.number("number_of_uses", uses);
-        reply.number("cleaning", 0);
-        reply.map("gc_stats", |map| COLLECTOR.iter().for_each(|name| map.double(name, 0.0)));
-        reply.map("cursor_stats", |map| {
-            map.number("global_idle", cursors.0 as u64);
-            map.number("global_total", cursors.0 as u64);
-            map.number("index_capacity", 128);
-            map.number("index_total", cursors.1 as u64);
-        });
-        if let Some(words) = definition.stop_words.custom() {
-            let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-            reply.put("stopwords_list", |reply| list(reply, &words));
-        }
-        reply.map("dialect_stats", |map| {
-            for (number, dialect) in (1..).zip((1..).map_while(Dialect::new)) {
-                map.number(&format!("dialect_{number}"), index.was_asked_in(dialect).into());
-            }
-        });
-        reply.map("Index Errors", |map| write_failures(map, kept.failures()));
-        reply.put("field statistics", |reply| {
-            reply.array(definition.fields.len());
-            for (number, field) in definition.fields.iter().enumerate() {
-                map(reply, |map| {
-                    map.text("identifier", &field.source);
-                    map.text("attribute", &field.name);
-                    let failures = kept.field_failures(number);
-                    map.map("Index Errors", |map| write_failures(map, failures));
-                });
-            }
-        });
-        reply.end();
+    // A transaction or a script cannot wait for other nodes.
+    let figures = if call.live.settings.cluster_enabled && call.held.is_none() {
+        let words = questions::words(call, &index, call.argv.from(2));
+        Figures::sum(ask_all(call, &questions::Info(words.clone()), words.as_args()).await?)
+    } else {
+        catch_up(call, &index).await;
+        Figures::of(call.node, &index)
+    };
+    let Figures { documents, records, share, .. } = figures;
+    let (cursors, definition) = (call.node.search.cursors.count(&index.name), &*index.definition());
+    let mut reply = Map::new(call.reply);
+    reply.text("index_name", &index.name);
+    reply.put("index_options", |reply| list(reply, &option_names(definition)));
+    reply.map("index_definition", |map| write_definition(map, definition));
+    reply.put("attributes", |reply| {
+        reply.array(definition.fields.len());
+        definition.fields.iter().for_each(|field| write_field(reply, field));
     });
+    reply.number("num_docs", documents);
+    reply.number("max_doc_id", documents);
+    reply.number("num_terms", figures.terms);
+    reply.number("num_records", records);
+    write_sizes(&mut reply, &figures);
+    let per = |count: u64, of: u64| count as f64 / of.max(1) as f64;
+    reply.double("records_per_doc_avg", per(records, documents));
+    reply.double("bytes_per_record_avg", per(figures.bytes[0] as u64, records));
+    reply.double("offsets_per_term_avg", 0.0);
+    reply.double("offset_bits_per_record_avg", 0.0);
+    reply.number("hash_indexing_failures", figures.failures.count);
+    reply.double("total_indexing_time", figures.indexing_micros as f64 / 1000.0);
+    reply.number("indexing", u64::from(share < 1.0));
+    reply.double("percent_indexed", share);
+    reply.number("number_of_uses", index.uses.load(Ordering::Relaxed));
+    reply.number("cleaning", 0);
+    reply.map("gc_stats", |map| COLLECTOR.iter().for_each(|name| map.double(name, 0.0)));
+    reply.map("cursor_stats", |map| {
+        map.number("global_idle", cursors.0 as u64);
+        map.number("global_total", cursors.0 as u64);
+        map.number("index_capacity", 128);
+        map.number("index_total", cursors.1 as u64);
+    });
+    if let Some(words) = definition.stop_words.custom() {
+        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        reply.put("stopwords_list", |reply| list(reply, &words));
+    }
+    reply.map("dialect_stats", |map| {
+        for (number, dialect) in (1..).zip((1..).map_while(Dialect::new)) {
+            map.number(&format!("dialect_{number}"), index.was_asked_in(dialect).into());
+        }
+    });
+    reply.map("Index Errors", |map| write_failures(map, &figures.failures));
+    reply.put("field statistics", |reply| {
+        reply.array(definition.fields.len());
+        for (number, field) in definition.fields.iter().enumerate() {
+            map(reply, |map| {
+                map.text("identifier", &field.source);
+                map.text("attribute", &field.name);
+                let failures = &figures.field_failures.get(number).cloned().unwrap_or_default();
+                map.map("Index Errors", |map| write_failures(map, failures));
+            });
+        }
+    });
+    reply.end();
     Ok(())
 }
 
@@ -238,31 +238,19 @@ fn flags(field: &Field) -> Vec<&'static str> {
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
 
-fn write_sizes(map: &mut Map<'_>, sizes: &Sizes, key_bytes: usize, terms: u64) {
-    let megabytes = |bytes: usize| bytes as f64 / f64::from(1 << 20);
-    map.double("inverted_sz_mb", megabytes(sizes.postings));
-    map.double("vector_index_sz_mb", megabytes(sizes.vectors));
-    // Blocks are not counted. Each term has at least one.
-    map.number("total_inverted_index_blocks", terms);
-    for (name, bytes) in [
-        // Places of words are counted with the rest of the postings.
-        ("offset_vectors_sz_mb", 0),
-        ("doc_table_size_mb", sizes.documents),
-        ("sortable_values_size_mb", sizes.texts),
-        ("key_table_size_mb", key_bytes),
-        ("tag_overhead_sz_mb", sizes.tags),
-        ("text_overhead_sz_mb", sizes.terms),
-        ("total_index_memory_sz_mb", sizes.total() + key_bytes),
-        ("geoshapes_sz_mb", sizes.shapes),
-    ] {
-        map.double(name, megabytes(bytes));
+fn write_sizes(map: &mut Map<'_>, figures: &Figures) {
+    for (name, bytes) in SIZES.into_iter().zip(figures.bytes) {
+        map.double(name, bytes as f64 / f64::from(1 << 20));
+        if name == "vector_index_sz_mb" {
+            // Blocks are not counted. Each term has at least one.
+            map.number("total_inverted_index_blocks", figures.terms);
+        }
     }
 }
 
-fn write_failures(map: &mut Map<'_>, failures: &Failures) {
-    let last = failures.last.as_ref();
+fn write_failures(map: &mut Map<'_>, failures: &Unfit) {
     let (key, error) =
-        last.map_or((&b"N/A"[..], "N/A".to_owned()), |(key, error)| (key, error.to_string()));
+        failures.last.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, error)| (key, error));
     map.number("indexing failures", failures.count);
     map.text("last indexing error", error.as_bytes());
     map.text("last indexing error key", key);

@@ -5,27 +5,40 @@ use std::sync::Arc;
 
 use slotward_commands::CmdError;
 use slotward_resp::{Protocol, Reply};
-use slotward_search::{AggregateRequest, Dialect, Locator, Matches, Presence, Row, Value};
+use slotward_search::{
+    AggregateRequest, Dialect, Locator, Matches, Presence, RequestOptions, Row, Value,
+};
 
 use super::super::SearchIndex;
 use super::super::execution::read;
 use super::super::shown::{content, reply_expanded};
-use super::search::{format_name, reply_warnings};
+use super::search::format_name;
+use super::warnings::Warnings;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// A row of the reply: names and values.
-pub(super) type Line = Vec<(Arc<[u8]>, Value)>;
+/// A row of the reply.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    pub(super) values: Named,
+    pub(super) score: f64,
+    /// What it was sorted by, if that is wanted.
+    pub(super) sort_key: Option<Vec<u8>>,
+}
+
+/// Names and values.
+type Named = Vec<(Arc<[u8]>, Value)>;
+
+/// What a reply has beside the values of rows.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Form {
+    /// `FORMAT EXPAND`
+    is_expanded: bool,
+    with_scores: bool,
+    with_sort_keys: bool,
+}
 
 /// All fields of a document: names and texts.
 pub(super) type Fields = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// Why rows may be missing.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Warnings {
-    pub(super) timed_out: bool,
-    /// The index is being built.
-    pub(super) is_incomplete: bool,
-}
 
 /// `LOAD *`: whether rows of the reply have all fields of their documents.
 pub(super) fn loads_all(request: &AggregateRequest) -> bool {
@@ -54,8 +67,9 @@ pub(super) struct Lines {
     index: Arc<SearchIndex>,
     /// When a row has the value of each name.
     presences: Vec<Presence>,
-    /// `FORMAT EXPAND`
-    pub(super) is_expanded: bool,
+    pub(super) form: Form,
+    /// The value that rows are sorted by, if the reply tells it.
+    sorted_by: Option<usize>,
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
     /// Fields that other nodes have read already, by the rows' places.
@@ -72,11 +86,13 @@ impl Lines {
         index: &Arc<SearchIndex>,
         bytes_max: usize,
     ) -> Lines {
+        let RequestOptions { is_expanded, with_scores, with_sort_keys, .. } = request.options;
         Lines {
             names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
             index: index.clone(),
             presences: request.aggregation.presences(),
-            is_expanded: request.options.is_expanded,
+            form: Form { is_expanded, with_scores, with_sort_keys },
+            sorted_by: request.aggregation.sorted_by().filter(|_| with_sort_keys),
             loads_all: loads_all(request),
             found: Vec::new(),
             dialect: request.options.dialect,
@@ -108,13 +124,14 @@ impl Lines {
     /// Adds rows that have come out of the steps.
     pub(super) async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
         for row in rows {
-            let mut fields = Line::new();
+            let mut fields = Named::new();
             if self.loads_all {
                 // Its document may have gone meanwhile.
                 let Some(all) = self.all_fields(call, &row).await else { continue };
                 fields = all;
             }
-            let mut line = Line::new();
+            let sort_key = self.sorted_by.and_then(|place| row.values[place].plain().sort_key());
+            let mut line = Named::new();
             for ((name, presence), value) in self.names.iter().zip(&self.presences).zip(row.values)
             {
                 let own = fields.iter().position(|(field, _)| field == name);
@@ -128,19 +145,19 @@ impl Lines {
                 }
             }
             line.append(&mut fields);
-            self.push(line)?;
+            self.push(Line { values: line, score: row.score, sort_key })?;
         }
         Ok(())
     }
 
-    async fn all_fields(&mut self, call: &mut NodeCall<'_>, row: &Row) -> Option<Line> {
+    async fn all_fields(&mut self, call: &mut NodeCall<'_>, row: &Row) -> Option<Named> {
         let locator = row.locator?;
         let found = self.found.get_mut(locator.0 as usize).map(std::mem::take);
         let fields = match found {
             Some(fields) => fields,
             None => fields_of(call, &self.index, locator, self.dialect).await?,
         };
-        let value = |text: Vec<u8>| match self.is_expanded {
+        let value = |text: Vec<u8>| match self.form.is_expanded {
             true => Value::Matches(Matches { first: Value::Null, json: text.into() }.into()),
             false => Value::text(text),
         };
@@ -150,7 +167,8 @@ impl Lines {
 
 /// What a line takes, about.
 fn bytes_of(line: &Line) -> usize {
-    48 + line.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48).sum::<usize>()
+    let values = line.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
+    size_of::<Line>() + line.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
 }
 
 /// Writes rows of an aggregation, of which there are so many in all.
@@ -159,9 +177,15 @@ pub(super) fn reply(
     lines: &[Line],
     total: u64,
     warnings: Warnings,
-    is_expanded: bool,
+    Form { is_expanded, with_scores, with_sort_keys }: Form,
 ) {
     let is_map = reply.protocol() != Protocol::Resp2;
+    let parts = 1 + usize::from(with_scores) + usize::from(with_sort_keys);
+    let name = |reply: &mut Reply, name: &str| {
+        if is_map {
+            reply.bulk(name.as_bytes());
+        }
+    };
     if is_map {
         reply.map(5);
         reply.bulk(b"attributes");
@@ -173,16 +197,24 @@ pub(super) fn reply(
         reply.bulk(b"results");
         reply.array(lines.len());
     } else {
-        reply.array(1 + lines.len());
+        reply.array(1 + lines.len() * parts);
         reply.unsigned(total);
     }
     for line in lines {
         if is_map {
-            reply.map(2);
-            reply.bulk(b"extra_attributes");
+            reply.map(parts + 1);
         }
-        reply.map(line.len());
-        for (name, value) in line {
+        if with_scores {
+            name(reply, "score");
+            reply.double(line.score);
+        }
+        if with_sort_keys {
+            name(reply, "sortkey");
+            reply.bulk_or_null(line.sort_key.as_deref());
+        }
+        name(reply, "extra_attributes");
+        reply.map(line.values.len());
+        for (name, value) in &line.values {
             reply.bulk(name);
             reply_value(reply, value, is_expanded);
         }
@@ -192,7 +224,7 @@ pub(super) fn reply(
         }
     }
     if is_map {
-        reply_warnings(reply, warnings.timed_out, warnings.is_incomplete);
+        warnings.reply(reply);
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
     let words: Vec<&[u8]> = call.argv.from(2).iter().collect();
     let (settings, definition) = (defaults(call), index.definition());
     let request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
+    index.note_dialect(request.options.dialect);
     let text = request.query.explain(&definition);
     if by_line {
         let lines: Vec<&str> = text.split('\n').collect();
@@ -33,7 +34,7 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
 /// `FT.MGET name key…`: the fields of documents that the index has.
 pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
-    catch_up(call).await;
+    catch_up(call, &index).await;
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
     call.reply.array(keys.len());
     for key in keys {
@@ -45,7 +46,7 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
 /// `FT.GET name key`
 pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
     let (index, argv) = (find(call, call.arg(1))?, call.argv);
-    catch_up(call).await;
+    catch_up(call, &index).await;
     reply_document(call, &index, &argv[2]).await;
     Ok(())
 }

@@ -5,6 +5,7 @@ mod cursors;
 mod definitions;
 mod dictionaries;
 mod documents;
+mod figures;
 mod hybrid;
 mod info;
 mod lines;
@@ -13,8 +14,10 @@ mod profile;
 pub(crate) mod questions;
 mod search;
 mod settings;
+mod spelling;
 mod summary;
 mod synonyms;
+pub(super) mod warnings;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -271,7 +274,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, QUERY, OPTIONS],
             "Suggests words for those of a query that no document has.",
         ),
-        Handler::Async(|call| Box::pin(synonyms::check_spelling(call))),
+        Handler::Async(|call| Box::pin(spelling::check_spelling(call))),
     ),
     NodeCommand::new(
         command("ft.info", 2, Flags::READ, &[INDEX], "Tells about an index."),

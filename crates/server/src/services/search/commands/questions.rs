@@ -11,24 +11,34 @@ use super::super::SearchIndex;
 use super::super::execution::catch_up;
 use super::aggregate::{self, Share};
 use super::documents::delete_documents;
+use super::figures::Figures;
 use super::hybrid::{self, Both};
-use super::lines::{Fields, Warnings};
+use super::lines::Fields;
+use super::profile::Profile;
 use super::search::{self, Found, Hit};
+use super::spelling::{self, Checked};
+use super::warnings::Warnings;
 use crate::cluster::questions::{Answer, Question, served_of};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
-/// An `FT.SEARCH`: the version of the definitions, the index's name, the query and its options.
+/// An `FT.SEARCH`: the version of the definitions, the index's name, whether it is profiled, the query and its options.
 pub(crate) struct Search(pub(super) OwnedArgs);
 
 /// The same for an `FT.AGGREGATE`.
 pub(crate) struct Aggregate(pub(super) OwnedArgs);
 
-/// The same for an `FT.HYBRID`.
+/// An `FT.HYBRID`: the version of the definitions, the index's name, and the command's other words.
 pub(crate) struct Hybrid(pub(super) OwnedArgs);
 
 /// The same for the tags of a field.
 pub(crate) struct Tags(pub(super) OwnedArgs);
+
+/// The same for an `FT.SPELLCHECK`.
+pub(crate) struct Spelling(pub(super) OwnedArgs);
+
+/// The same for an `FT.INFO`.
+pub(crate) struct Info(pub(super) OwnedArgs);
 
 /// The documents of an index are to be deleted.
 pub(crate) struct DropDocuments(pub(super) Box<[u8]>);
@@ -37,6 +47,25 @@ pub(crate) struct DropDocuments(pub(super) Box<[u8]>);
 pub(super) fn words(call: &NodeCall<'_>, index: &SearchIndex, words: Args<'_>) -> OwnedArgs {
     let version = call.node.search.cluster_version().to_string();
     [version.as_bytes(), &index.name].into_iter().chain(words.iter()).collect()
+}
+
+/// The same for a query that may be profiled.
+pub(super) fn query(
+    call: &NodeCall<'_>,
+    index: &SearchIndex,
+    query: Args<'_>,
+    is_profiled: bool,
+) -> OwnedArgs {
+    let version = call.node.search.cluster_version().to_string();
+    let how: &[u8] = if is_profiled { PROFILED } else { b"plain" };
+    [version.as_bytes(), &index.name, how].into_iter().chain(query.iter()).collect()
+}
+
+const PROFILED: &[u8] = b"profiled";
+
+/// The words of a question, of which there are so many at least.
+fn at_least(count: usize, words: Args<'_>) -> Result<OwnedArgs, CmdError> {
+    if words.len() < count { Err(CmdError::Syntax) } else { Ok(words.into()) }
 }
 
 /// The index that a question is about, if the definitions here are as new as those of the node that asks. If not, it
@@ -72,7 +101,7 @@ impl Question for Search {
     type Part = Found;
 
     fn parse(words: Args<'_>) -> Result<Search, CmdError> {
-        Ok(Search(words.into()))
+        at_least(3, words).map(Search)
     }
 
     async fn look(
@@ -85,7 +114,8 @@ impl Question for Search {
         let node = call.node.clone();
         let served = served_of(&node, slots);
         let only = only(&node, &served);
-        let found = search::find_share(call, &index, words.from(2), only).await?;
+        let found =
+            search::find_share(call, &index, words.from(3), only, words[2] == *PROFILED).await?;
         Ok(settle(&node, served, found))
     }
 
@@ -104,11 +134,11 @@ impl Question for Search {
             ))
             .expect("plain data")
         };
-        let part = |part: &Found| {
+        let parts = parts.iter().map(|part| {
             let hits: Vec<Vec<u8>> = part.hits.iter().map(hit).collect();
-            (part.total, part.timed_out, part.is_incomplete, hits)
-        };
-        let parts: Vec<_> = parts.iter().map(part).collect();
+            (part.total, part.warnings, &part.profiles, hits)
+        });
+        let parts: Vec<_> = parts.collect();
         postcard::to_allocvec(&parts).expect("plain data")
     }
 
@@ -122,10 +152,11 @@ impl Question for Search {
             let sort = sort.map(received);
             Some(Hit { key: key.into(), score, sort, payload, distance, explanation, fields })
         };
-        let parts: Vec<(u64, bool, bool, Vec<Vec<u8>>)> = postcard::from_bytes(bytes).ok()?;
-        let part = |(total, timed_out, is_incomplete, hits): (u64, bool, bool, Vec<Vec<u8>>)| {
+        type SentFound = (u64, Warnings, Vec<Profile>, Vec<Vec<u8>>);
+        let parts: Vec<SentFound> = postcard::from_bytes(bytes).ok()?;
+        let part = |(total, warnings, profiles, hits): SentFound| {
             let hits = hits.into_iter().map(hit).collect::<Option<_>>()?;
-            Some(Found { total, hits, timed_out, is_incomplete })
+            Some(Found { total, hits, warnings, profiles })
         };
         parts.into_iter().map(part).collect()
     }
@@ -136,7 +167,7 @@ impl Question for Aggregate {
     type Part = Share;
 
     fn parse(words: Args<'_>) -> Result<Aggregate, CmdError> {
-        Ok(Aggregate(words.into()))
+        at_least(3, words).map(Aggregate)
     }
 
     async fn look(
@@ -149,26 +180,30 @@ impl Question for Aggregate {
         let node = call.node.clone();
         let served = served_of(&node, slots);
         let only = only(&node, &served);
-        let share = aggregate::find_share(call, &index, words.from(2), only).await;
+        let share =
+            aggregate::find_share(call, &index, words.from(3), only, words[2] == *PROFILED).await;
         Ok(settle(&node, served, share))
     }
 
     fn encode(parts: &[Share]) -> Vec<u8> {
-        let parts = parts.iter().map(|Share { total, rows, fields, warnings, error }| {
-            (total, rows, fields, warnings.timed_out, warnings.is_incomplete, error)
-        });
-        postcard::to_allocvec(&parts.collect::<Vec<_>>()).expect("plain data")
+        postcard::to_allocvec(parts).expect("plain data")
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<Share>> {
-        type SentShare<'b> = (u64, &'b [u8], Vec<Fields>, bool, bool, Option<String>);
-        let part = |(total, rows, fields, timed_out, is_incomplete, error): SentShare<'_>| {
-            let warnings = Warnings { timed_out, is_incomplete };
-            Share { total, rows: rows.to_vec(), fields, warnings, error }
-        };
-        Some(
-            postcard::from_bytes::<Vec<SentShare<'_>>>(bytes).ok()?.into_iter().map(part).collect(),
-        )
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+/// Bytes that travel in one piece, not one by one.
+pub(super) mod as_bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(input: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(input).map(<[u8]>::to_vec)
     }
 }
 
@@ -199,7 +234,7 @@ impl Question for Hybrid {
         };
         let part = |part: &Both| -> SentBoth {
             let found = part.found.each_ref().map(|found| found.iter().map(candidate).collect());
-            (found, part.timed_out, part.is_incomplete)
+            (found, part.warnings)
         };
         postcard::to_allocvec(&parts.iter().map(part).collect::<Vec<_>>()).expect("plain data")
     }
@@ -209,26 +244,23 @@ impl Question for Hybrid {
             let values = values.into_iter().map(received).collect();
             Candidate { key: key.into(), score, values, fields }
         };
-        let part = |(found, timed_out, is_incomplete): SentBoth| {
+        let part = |(found, warnings): SentBoth| {
             let found = found.map(|found| found.into_iter().map(candidate).collect());
-            Both { found, timed_out, is_incomplete }
+            Both { found, warnings }
         };
         Some(postcard::from_bytes::<Vec<SentBoth>>(bytes).ok()?.into_iter().map(part).collect())
     }
 }
 
 type SentCandidate = (Vec<u8>, f64, Vec<Sent>, Fields);
-type SentBoth = ([Vec<SentCandidate>; 2], [bool; 2], bool);
+type SentBoth = ([Vec<SentCandidate>; 2], [Warnings; 2]);
 
 impl Question for Tags {
     const KIND: &'static str = "tags";
     type Part = Vec<u8>;
 
     fn parse(words: Args<'_>) -> Result<Tags, CmdError> {
-        if words.len() < 3 {
-            return Err(CmdError::Syntax);
-        }
-        Ok(Tags(words.into()))
+        at_least(3, words).map(Tags)
     }
 
     async fn look(
@@ -239,7 +271,7 @@ impl Question for Tags {
         let words = self.0.as_args();
         let Some(index) = index_of(call, words) else { return Ok(nothing()) };
         let slots = served_of(call.node, slots);
-        catch_up(call).await;
+        catch_up(call, &index).await;
         let parts = index.look(|content| {
             let tags = content.index.tags(&words[2]).into_iter().flatten();
             tags.map(<[u8]>::to_vec).collect()
@@ -252,6 +284,67 @@ impl Question for Tags {
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+impl Question for Spelling {
+    const KIND: &'static str = "spelling";
+    type Part = Checked;
+
+    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
+        at_least(3, words).map(Self)
+    }
+
+    async fn look(
+        &self,
+        call: &mut NodeCall<'_>,
+        slots: &SlotRanges,
+    ) -> Result<Answer<Self::Part>, CmdError> {
+        let words = self.0.as_args();
+        let slots = served_of(call.node, slots);
+        let Some(index) = index_of(call, words) else {
+            return Ok(nothing());
+        };
+        Ok(Answer { slots, parts: vec![spelling::check_here(call, &index, words.from(2)).await?] })
+    }
+
+    fn encode(parts: &[Self::Part]) -> Vec<u8> {
+        postcard::to_allocvec(parts).expect("plain data")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Vec<Self::Part>> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+impl Question for Info {
+    const KIND: &'static str = "index-info";
+    type Part = Figures;
+
+    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
+        at_least(2, words).map(Self)
+    }
+
+    async fn look(
+        &self,
+        call: &mut NodeCall<'_>,
+        slots: &SlotRanges,
+    ) -> Result<Answer<Self::Part>, CmdError> {
+        let words = self.0.as_args();
+        let slots = served_of(call.node, slots);
+        let Some(index) = index_of(call, words) else {
+            return Ok(nothing());
+        };
+        catch_up(call, &index).await;
+        Ok(Answer { slots, parts: vec![Figures::of(call.node, &index)] })
+    }
+
+    fn encode(parts: &[Self::Part]) -> Vec<u8> {
+        postcard::to_allocvec(parts).expect("plain data")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Vec<Self::Part>> {
         postcard::from_bytes(bytes).ok()
     }
 }
@@ -321,7 +414,8 @@ mod tests {
             explanation: Some(b"a\n b".to_vec()),
             fields: vec![(b"a"[..].into(), b"b".to_vec())],
         };
-        let found = Found { total: 7, hits: vec![hit], timed_out: true, is_incomplete: false };
+        let warnings = Warnings { is_truncated: true, ..Warnings::default() };
+        let found = Found { total: 7, hits: vec![hit], warnings, profiles: Vec::new() };
         let bytes = Search::encode(std::slice::from_ref(&found));
         assert_eq!(Search::decode(&bytes), Some(vec![found]));
         assert_eq!(Search::decode(&bytes[1..]), None);
@@ -329,7 +423,8 @@ mod tests {
             total: 2,
             rows: vec![0, 200, 7],
             fields: vec![vec![(b"a".to_vec(), b"b".to_vec())]],
-            warnings: Warnings { timed_out: false, is_incomplete: true },
+            warnings,
+            profile: None,
             error: Some("why".to_owned()),
         };
         let bytes = Aggregate::encode(std::slice::from_ref(&share));

@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::ValueRef;
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_search::{Batch, Definition, Dialect, KeyType, Locator, Row, SearchRequest, Value};
+use slotward_search::{
+    Batch, Definition, Dialect, KeyType, Locator, Marker, Row, SearchRequest, Value,
+};
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, catch_up, prepare_loads, read, refusal};
+use super::super::execution::{Looking, Spent, catch_up, prepare_loads, read, refusal};
 use super::super::shown::{Shown, content, field_at, reply_expanded};
-use super::profile::Profile;
+use super::profile::{self, Profile, Profiler};
 use super::settings::{check_time, client_defaults, defaults};
+use super::warnings::Warnings;
 use super::{find, questions};
 use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
-
-/// What a reply says when not all documents could be looked at.
-pub(super) const TIMED_OUT: &str = "Timeout limit was reached";
-pub(super) const INCOMPLETE: &str = "The index is being built: documents may be missing";
 
 /// What is found.
 #[derive(Debug, Default, PartialEq)]
@@ -28,8 +28,9 @@ pub(crate) struct Found {
     /// How many documents fit.
     pub(super) total: u64,
     pub(super) hits: Vec<Hit>,
-    pub(super) timed_out: bool,
-    pub(super) is_incomplete: bool,
+    pub(super) warnings: Warnings,
+    /// Of each node that has looked, if they were wanted.
+    pub(super) profiles: Vec<Profile>,
 }
 
 /// A document of the reply.
@@ -59,7 +60,7 @@ impl Hit {
 pub(super) async fn search(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     let words = call.argv.from(2);
-    run(call, index, words, None).await
+    run(call, index, words, false).await
 }
 
 /// Answers a query, and says how long it has taken if somebody wants to know.
@@ -67,27 +68,24 @@ pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
     words: Args<'_>,
-    mut profile: Option<Profile>,
+    is_profiled: bool,
 ) -> CommandResult {
+    let begun = Instant::now();
     let arguments: Vec<&[u8]> = words.iter().collect();
     let settings = client_defaults(call);
     let definition = index.definition();
     let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
     index.note_dialect(request.options.dialect);
-    if let Some(profile) = &mut profile {
-        profile.parsed(&request.query, &definition);
-    }
     let found = if call.live.settings.cluster_enabled {
-        let words = questions::words(call, &index, words);
+        let words = questions::query(call, &index, words, is_profiled);
         let shares = ask_all(call, &questions::Search(words.clone()), words.as_args()).await?;
         merge(&request, shares)
     } else {
-        look(call, &index, &definition, &request, None).await?
+        look(call, &index, (&definition, &request), None, is_profiled.then_some(begun)).await?
     };
-    check_time(call, found.timed_out)?;
-    profile.iter().for_each(|profile| profile.begin(call.reply));
-    reply(call.reply, &request, &found);
-    profile.iter().for_each(|profile| profile.end(call.reply, found.total, found.timed_out));
+    check_time(call, found.warnings.timed_out && !is_profiled)?;
+    let profiles = (&found.profiles[..], begun, "Sorter");
+    profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
     Ok(())
 }
 
@@ -97,7 +95,9 @@ pub(super) async fn find_share(
     index: &Arc<SearchIndex>,
     words: Args<'_>,
     slots: Option<&SlotRanges>,
+    is_profiled: bool,
 ) -> Result<Found, CmdError> {
+    let profiled_since = is_profiled.then(Instant::now);
     let words: Vec<&[u8]> = words.iter().collect();
     let (settings, definition) = (defaults(call), index.definition());
     let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
@@ -107,7 +107,7 @@ pub(super) async fn find_share(
         Some(nearest) => (request.offset, request.count) = (0, nearest),
         None => request.count += std::mem::take(&mut request.offset),
     }
-    look(call, index, &definition, &request, slots).await
+    look(call, index, (&definition, &request), slots, profiled_since).await
 }
 
 /// Puts the shares of all masters together.
@@ -116,8 +116,8 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
     let mut all = Vec::new();
     for share in shares {
         found.total += share.total;
-        found.timed_out |= share.timed_out;
-        found.is_incomplete |= share.is_incomplete;
+        found.warnings.add(share.warnings);
+        found.profiles.extend(share.profiles);
         all.extend(share.hits);
     }
     if let Some(count) = request.query.nearest_count() {
@@ -144,11 +144,12 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
 pub(super) async fn look(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
-    definition: &Definition,
-    request: &SearchRequest,
+    (definition, request): (&Definition, &SearchRequest),
     slots: Option<&SlotRanges>,
+    profiled_since: Option<Instant>,
 ) -> Result<Found, CmdError> {
-    catch_up(call).await;
+    let profiler = profiled_since.map(|at| Profiler::new(at, &request.query, &request.options));
+    catch_up(call, index).await;
     let marker = index.look(|content| request.marker(&content.index)).map_err(refusal)?;
     let run = index.look(|content| {
         let mut run = request.run(&content.index);
@@ -167,21 +168,41 @@ pub(super) async fn look(
         hits.add(&mut batch);
     }
     hits.add(&mut batch);
-    let mut found = Found {
-        total: hits.total(),
-        hits: Vec::new(),
-        timed_out: looking.timed_out,
-        is_incomplete: call.node.search.is_scanning(index),
-    };
-    let mut bytes = 0;
+    let mut found = Found { total: hits.total(), warnings: looking.warnings(), ..Found::default() };
     let rows = hits.finish();
+    let sorted_at = Instant::now();
+    found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
+    if request.options.explain_scores {
+        explain(call, index, request, &mut found).await?;
+    }
+    if let Some(profiler) = profiler {
+        let spent = Spent {
+            documents: found.total,
+            loads: looking.spent.loads + sorted_at.elapsed(),
+            loaded: looking.spent.loaded + found.hits.len() as u64,
+            ..looking.spent
+        };
+        found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await);
+    }
+    Ok(found)
+}
+
+/// Reads the documents of the reply. Those that have gone meanwhile are taken from the total.
+async fn load(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    (definition, request): (&Definition, &SearchRequest),
+    rows: Vec<Row>,
+    marker: Option<Marker>,
+    total: &mut u64,
+) -> Result<Vec<Hit>, CmdError> {
+    let (mut hits, mut bytes) = (Vec::new(), 0);
     let mut keys = keys_of(index, &rows);
     for (number, row) in rows.into_iter().enumerate() {
         prepare_loads(call, &keys, number).await;
         let Some(mut hit) = describe(call, definition, request, row, keys[number].take()).await
         else {
-            // It has gone meanwhile.
-            found.total -= 1;
+            *total -= 1;
             continue;
         };
         if let Some(marker) = &marker {
@@ -193,12 +214,9 @@ pub(super) async fn look(
         if bytes > call.live.data.string_bytes_max {
             return Err(CmdError::ReplyTooLong);
         }
-        found.hits.push(hit);
+        hits.push(hit);
     }
-    if request.options.explain_scores {
-        explain(call, index, request, &mut found).await?;
-    }
-    Ok(found)
+    Ok(hits)
 }
 
 /// Looks at the documents of the reply once more, to say how their scores come about.
@@ -229,7 +247,7 @@ async fn explain(
             texts.extend(index.look(|content| Some((content.key(*locator)?.to_vec(), text))));
         }
     }
-    found.timed_out |= looking.timed_out;
+    found.warnings.timed_out |= looking.timed_out;
     found.hits.iter_mut().for_each(|hit| hit.explanation = texts.remove(&*hit.key));
     Ok(())
 }
@@ -345,7 +363,7 @@ fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
         reply_hit(reply, request, hit, &keys);
     }
     if reply.protocol() != Protocol::Resp2 {
-        reply_warnings(reply, found.timed_out, found.is_incomplete);
+        found.warnings.reply(reply);
     }
 }
 
@@ -427,14 +445,4 @@ fn reply_explanation(reply: &mut Reply, lines: &[&[u8]]) {
     let parts = rest.chunk_by(|_, next| depth(next) > depth(first) + 1);
     reply.array(parts.clone().count());
     parts.for_each(|part| reply_explanation(reply, part));
-}
-
-/// The last part of a reply in RESP3.
-pub(super) fn reply_warnings(reply: &mut Reply, timed_out: bool, is_incomplete: bool) {
-    let warnings = [(timed_out, TIMED_OUT), (is_incomplete, INCOMPLETE)];
-    let warnings: Vec<&str> =
-        warnings.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect();
-    reply.bulk(b"warning");
-    reply.array(warnings.len());
-    warnings.iter().for_each(|text| reply.bulk(text.as_bytes()));
 }

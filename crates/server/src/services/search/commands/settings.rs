@@ -5,7 +5,7 @@ use slotward_resp::Protocol;
 use slotward_search::{Dialect, PatternLimits, Scorer, Settings};
 use slotward_types::glob_match;
 
-use super::search::TIMED_OUT;
+use super::warnings::TIMED_OUT;
 use crate::commands::settings::change;
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -19,6 +19,16 @@ enum Source {
     Fixed(&'static str),
     /// It tunes a part of Redis that is not here, such as its collector. Any value is taken, and this one is shown.
     Unused(&'static str),
+}
+
+impl Source {
+    fn help(&self) -> String {
+        match self {
+            Source::Setting(name) | Source::Limit(name) => format!("The setting {name} of CONFIG"),
+            Source::Fixed(_) => "It cannot be changed".to_owned(),
+            Source::Unused(_) => "It has no effect here".to_owned(),
+        }
+    }
 }
 
 const SETTINGS: &[(&str, Source)] = &[
@@ -89,11 +99,14 @@ pub(super) fn check_time(call: &NodeCall<'_>, timed_out: bool) -> CommandResult 
 pub(super) fn config(call: &mut NodeCall<'_>) -> CommandResult {
     let name = call.arg(2).to_ascii_uppercase();
     if (call.is_word(1, "GET") || call.is_word(1, "HELP")) && call.argv.len() == 3 {
-        get(call, &name);
+        get(call, &name, call.is_word(1, "HELP"));
         return Ok(());
     }
-    if !call.is_word(1, "SET") || call.argv.len() != 4 {
+    if !call.is_word(1, "SET") {
         return Err(CmdError::text("No such configuration action"));
+    }
+    if call.argv.len() != 4 {
+        return Err(CmdError::text("FT.CONFIG SET takes one name and one value"));
     }
     let value = call.text(3);
     let (setting, value) = match SETTINGS.iter().find(|(known, _)| known.as_bytes() == name) {
@@ -114,7 +127,7 @@ pub(super) fn config(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn get(call: &mut NodeCall<'_>, pattern: &[u8]) {
+fn get(call: &mut NodeCall<'_>, pattern: &[u8], with_help: bool) {
     let found: Vec<_> =
         SETTINGS.iter().filter(|(name, _)| glob_match(pattern, name.as_bytes())).collect();
     let is_map = call.reply.protocol() != Protocol::Resp2;
@@ -134,9 +147,16 @@ fn get(call: &mut NodeCall<'_>, pattern: &[u8]) {
         let is_unlimited = matches!(source, Source::Limit(_)) && value.parse() == Ok(UNLIMITED);
         let value = if is_unlimited { "unlimited" } else { &value };
         if !is_map {
-            call.reply.array(2);
+            call.reply.array(if with_help { 5 } else { 2 });
         }
         call.reply.bulk(name.as_bytes());
+        if with_help {
+            if is_map {
+                call.reply.map(2);
+            }
+            let texts = ["Description", &source.help(), "Value"];
+            texts.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
+        }
         call.reply.bulk(value.as_bytes());
     }
 }

@@ -1,18 +1,11 @@
-//! `FT.SYN…` and `FT.SPELLCHECK`: words that mean the same, and those that were meant.
+//! `FT.SYN…`: words that mean the same.
 
 use slotward_commands::CmdError;
-use slotward_resp::Protocol;
-use slotward_search::SpellCheck;
 
-use super::super::execution::{catch_up, refusal};
 use super::super::stored::Change;
 use super::definitions::change;
-use super::settings::defaults;
 use super::{find, no_index};
 use crate::execution::call::{CommandResult, NodeCall};
-
-/// Words that are compared before other clients have their turn.
-const STEPS: u32 = 4096;
 
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
 pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
@@ -39,56 +32,6 @@ pub(super) fn dump(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.bulk(word.as_bytes());
         call.reply.array(groups.len());
         groups.iter().for_each(|group| call.reply.bulk(group));
-    }
-    Ok(())
-}
-
-/// `FT.SPELLCHECK name query [DISTANCE n] [TERMS INCLUDE|EXCLUDE dictionary]`
-pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
-    let argv = call.argv.from(2);
-    let words: Vec<&[u8]> = argv.iter().collect();
-    catch_up(call).await;
-    let search = call.node.search.clone();
-    let settings = defaults(call);
-    let mut check = search
-        .with_dictionaries(|all| SpellCheck::parse(&words, &index.definition(), all, &settings))
-        .map_err(refusal)?;
-    while search
-        .with_dictionaries(|all| index.look(|content| check.step(&content.index, all, STEPS)))
-    {
-        if call.held.is_none() {
-            tokio::task::yield_now().await;
-        }
-    }
-    let found = check.finish();
-    let reply = &mut *call.reply;
-    let is_map = reply.protocol() != Protocol::Resp2;
-    if is_map {
-        reply.map(1);
-        reply.bulk(b"results");
-        reply.map(found.len());
-    } else {
-        reply.array(found.len());
-    }
-    for misspelled in found {
-        if !is_map {
-            reply.array(3);
-            reply.bulk(b"TERM");
-        }
-        reply.bulk(misspelled.word.as_bytes());
-        reply.array(misspelled.suggestions.len());
-        for (score, word) in misspelled.suggestions {
-            if is_map {
-                reply.map(1);
-                reply.bulk(&word);
-                reply.double(score);
-            } else {
-                reply.array(2);
-                reply.double(score);
-                reply.bulk(&word);
-            }
-        }
     }
     Ok(())
 }

@@ -1,0 +1,88 @@
+//! The parts of a query, each of which can be asked by itself. `FT.PROFILE` shows what they find and cost.
+
+use std::sync::Arc;
+
+use super::{Kind, Node, Query, TagValue};
+use crate::error::text;
+
+/// The most parts that are told. Each is a query to answer.
+const PARTS_MAX: usize = 256;
+
+/// The most tags that name a part.
+const TAGS_MAX: usize = 8;
+
+/// A part of a query.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Part<'q> {
+    /// How many parts it is inside of.
+    pub depth: usize,
+    /// Its kind, in the words of Redis.
+    pub kind: &'static str,
+    /// What it looks for, unless it has parts itself.
+    pub term: Option<String>,
+    whole: &'q Query,
+    /// `None` for all of the query.
+    node: Option<&'q Node>,
+}
+
+impl Part<'_> {
+    /// A query for this part alone.
+    pub fn query(&self) -> Arc<Query> {
+        let Some(node) = self.node else { return self.whole.clone().into() };
+        Query { root: Some(node.clone()), nearest: None, ..*self.whole }.into()
+    }
+}
+
+impl Query {
+    /// Its parts, each before those inside it. The first is all of it.
+    pub fn parts(&self) -> Vec<Part<'_>> {
+        let mut parts = Vec::new();
+        if self.nearest.is_some() || self.root.is_none() {
+            let kind = if self.nearest.is_some() { "VECTOR" } else { "EMPTY" };
+            parts.push(Part { depth: 0, kind, term: None, whole: self, node: None });
+        }
+        let root = self.root.iter().filter(|root| self.nearest.is_none() || root.kind != Kind::All);
+        root.for_each(|root| self.add_parts(root, parts.len(), &mut parts));
+        parts
+    }
+
+    fn add_parts<'q>(&'q self, node: &'q Node, depth: usize, parts: &mut Vec<Part<'q>>) {
+        let (kind, term, inner) = describe(&node.kind);
+        parts.push(Part { depth, kind, term, whole: self, node: Some(node) });
+        for node in inner {
+            if parts.len() < PARTS_MAX {
+                self.add_parts(node, depth + 1, parts);
+            }
+        }
+    }
+}
+
+/// Kind, term and inner parts.
+fn describe(kind: &Kind) -> (&'static str, Option<String>, &[Node]) {
+    let (kind, term) = match kind {
+        Kind::All => return ("WILDCARD", None, &[]),
+        Kind::Phrase(nodes) | Kind::And(nodes) => return ("INTERSECT", None, nodes),
+        Kind::Or(nodes) => return ("UNION", None, nodes),
+        Kind::Not(node) => return ("NOT", None, std::slice::from_ref(node)),
+        Kind::Optional(node) => return ("OPTIONAL", None, std::slice::from_ref(node)),
+        Kind::Word(word) => ("TEXT", word.to_string()),
+        Kind::Expanded(expansion) => ("TEXT", expansion.word.to_string()),
+        Kind::Pattern(pattern) => ("TEXT", pattern.to_string()),
+        Kind::Numeric(_, range) => ("NUMERIC", format!("{} - {}", range.min, range.max)),
+        Kind::Geo(_, at) => {
+            ("GEO", format!("{},{} - {} {}", at.longitude, at.latitude, at.radius, at.unit.name()))
+        }
+        Kind::Shape(filter) => ("GEOSHAPE", text(&filter.field).into_owned()),
+        Kind::Missing(field) => ("MISSING", text(field).into_owned()),
+        Kind::Within(within) => ("METRIC - VECTOR DISTANCE", text(&within.field).into_owned()),
+        Kind::Tag(_, values) => {
+            let tags = values.iter().take(TAGS_MAX).map(|value| match value {
+                TagValue::Tag(tag) => text(tag).into_owned(),
+                TagValue::Pattern(pattern) => pattern.to_string(),
+            });
+            let more = (values.len() > TAGS_MAX).then(|| "…".to_owned());
+            ("TAG", tags.chain(more).collect::<Vec<_>>().join(" | "))
+        }
+    };
+    (kind, Some(term), &[])
+}

@@ -1,0 +1,133 @@
+//! The words of one document, on their way into the postings.
+
+use std::ops::Range;
+
+use super::TermKind;
+use super::postings::Posting;
+use crate::definition::{IndexOptions, Language, TextOptions};
+
+/// How much less a stem counts than the word.
+const STEM_WEIGHT: f64 = 0.2;
+
+/// Positions between two texts of a list, so that no phrase is found in both. `SLOP 99` reaches across.
+const LIST_GAP: u32 = 99;
+
+/// The numbers of the terms that a word has, by their kinds.
+pub(super) type Terms = [Option<u32>; TermKind::ALL.len()];
+
+/// The words of one document.
+#[derive(Debug)]
+pub(crate) struct Analysis {
+    pub(super) language: Language,
+    found: Vec<Found>,
+    /// Words of which a term has no number yet, each with its position and field.
+    pub(super) new_words: Vec<(Box<str>, u32, TextOptions)>,
+    position: u32,
+    /// Words by their weights.
+    pub(crate) length: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Found {
+    kind: TermKind,
+    term: u32,
+    position: u32,
+    frequency: u32,
+    field: u8,
+}
+
+/// How often a word of this weight counts.
+fn frequency(weight: f64) -> u32 {
+    (weight as u32).max(1)
+}
+
+impl Analysis {
+    pub(crate) fn new(language: Language) -> Analysis {
+        Analysis { language, found: Vec::new(), new_words: Vec::new(), position: 0, length: 0 }
+    }
+
+    /// The next text is another one of the same field.
+    pub(crate) fn next_of_list(&mut self) {
+        self.position += LIST_GAP;
+    }
+
+    /// The next word, with its terms if all have numbers.
+    pub(super) fn add_word(&mut self, word: &str, terms: Option<Terms>, field: &TextOptions) {
+        self.position += 1;
+        self.length = self.length.saturating_add(frequency(field.weight));
+        match terms {
+            Some(terms) => self.add_terms(terms, self.position, field),
+            None => self.new_words.push((word.into(), self.position, field.clone())),
+        }
+    }
+
+    /// The empty text, which can be asked for if the field says so. It counts once, and adds nothing to the length.
+    pub(crate) fn add_empty(&mut self, field: &TextOptions) {
+        self.position += 1;
+        let field = TextOptions { weight: 1.0, phonetic: false, ..field.clone() };
+        self.new_words.push(("".into(), self.position, field));
+    }
+
+    pub(super) fn add_terms(&mut self, terms: Terms, position: u32, field: &TextOptions) {
+        for (kind, term) in TermKind::ALL.into_iter().zip(terms) {
+            let Some(term) = term else { continue };
+            let frequency =
+                frequency(field.weight * if kind == TermKind::Stem { STEM_WEIGHT } else { 1.0 });
+            self.found.push(Found { kind, term, position, frequency, field: field.bit });
+        }
+    }
+
+    /// To be called when terms have been added, and before they are read.
+    pub(crate) fn sort(&mut self) {
+        // This way of sorting is quick where most are in order already.
+        self.found.sort();
+    }
+
+    /// How often its most frequent term is in it.
+    pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
+        let each =
+            self.found.chunk_by(is_same_term).map(|same| posting(0, same, options).frequency);
+        each.max().unwrap_or(0)
+    }
+
+    /// The numbers of its terms of this kind, as often as it has them.
+    pub(super) fn terms(&self, kind: TermKind) -> impl Iterator<Item = u32> {
+        self.within(kind, &(0..u32::MAX)).iter().map(|found| found.term)
+    }
+
+    /// Calls with number, posting and positions for each of its terms among these.
+    pub(super) fn postings(
+        &self,
+        (kind, terms): (TermKind, &Range<u32>),
+        (doc, options): (u32, IndexOptions),
+        positions: &mut Vec<u32>,
+        mut take: impl FnMut(u32, Posting, &[u32]),
+    ) {
+        for same in self.within(kind, terms).chunk_by(is_same_term) {
+            positions.clear();
+            if !options.no_offsets {
+                positions.extend(same.iter().map(|found| found.position));
+            }
+            take(same[0].term, posting(doc, same, options), positions);
+        }
+    }
+
+    fn within(&self, kind: TermKind, terms: &Range<u32>) -> &[Found] {
+        let place = |term| self.found.partition_point(|one| (one.kind, one.term) < (kind, term));
+        &self.found[place(terms.start)..place(terms.end)]
+    }
+}
+
+fn is_same_term(one: &Found, other: &Found) -> bool {
+    (one.kind, one.term) == (other.kind, other.term)
+}
+
+fn posting(doc: u32, same: &[Found], options: IndexOptions) -> Posting {
+    let frequency = same.iter().fold(0, |sum: u32, found| sum.saturating_add(found.frequency));
+    let fields = same.iter().fold(0, |fields, found| fields | 1 << found.field);
+    Posting {
+        doc,
+        frequency: if options.no_frequencies { 1 } else { frequency },
+        fields: if options.no_fields { u128::MAX } else { fields },
+    }
+}

@@ -1,0 +1,130 @@
+//! What `FT.INFO` counts of an index, on one node or on all masters together.
+
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+use slotward_search::{Failures, Sizes};
+
+use super::super::SearchIndex;
+use crate::node::Node;
+
+/// The sizes that `FT.INFO` tells, in its order.
+pub(super) const SIZES: [&str; 10] = [
+    "inverted_sz_mb",
+    "vector_index_sz_mb",
+    "offset_vectors_sz_mb",
+    "doc_table_size_mb",
+    "sortable_values_size_mb",
+    "key_table_size_mb",
+    "tag_overhead_sz_mb",
+    "text_overhead_sz_mb",
+    "total_index_memory_sz_mb",
+    "geoshapes_sz_mb",
+];
+
+/// Bytes for each of [`SIZES`].
+fn bytes(sizes: &Sizes, keys: usize) -> [usize; SIZES.len()] {
+    let Sizes { postings, vectors, documents, texts, tags, terms, shapes, .. } = *sizes;
+    // Places of words are counted with the rest of the postings.
+    [postings, vectors, 0, documents, texts, keys, tags, terms, sizes.total() + keys, shapes]
+}
+
+/// The figures of an index.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Figures {
+    /// Who tells them, in a cluster.
+    node: String,
+    pub(super) documents: u64,
+    pub(super) terms: u64,
+    pub(super) records: u64,
+    pub(super) bytes: [usize; SIZES.len()],
+    /// How much of the older keys it has, from 0 to 1.
+    pub(super) share: f64,
+    pub(super) indexing_micros: u64,
+    pub(super) failures: Unfit,
+    /// In the order of the definition.
+    pub(super) field_failures: Vec<Unfit>,
+}
+
+/// Documents that were not indexed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Unfit {
+    pub(super) count: u64,
+    /// A late one: its key, and why.
+    pub(super) last: Option<(Vec<u8>, String)>,
+}
+
+impl Unfit {
+    fn of(failures: &Failures) -> Unfit {
+        let last = failures.last.as_ref().map(|(key, error)| (key.to_vec(), error.to_string()));
+        Unfit { count: failures.count, last }
+    }
+
+    fn add(&mut self, other: Unfit) {
+        self.count += other.count;
+        self.last = self.last.take().or(other.last);
+    }
+}
+
+impl Figures {
+    /// Those of this node.
+    pub(super) fn of(node: &Node, index: &SearchIndex) -> Figures {
+        let me = node.slot_map.load().me();
+        index.look(|content| {
+            let kept = &content.index;
+            let fields = 0..kept.definition().fields.len();
+            Figures {
+                node: me.map(|id| id.to_string()).unwrap_or_default(),
+                documents: kept.len() as u64,
+                terms: kept.terms() as u64,
+                records: kept.records(),
+                bytes: bytes(&kept.sizes(), content.key_bytes()),
+                share: node.search.share(index),
+                indexing_micros: index.indexing_micros.load(Ordering::Relaxed),
+                failures: Unfit::of(kept.failures()),
+                field_failures: fields.map(|field| Unfit::of(kept.field_failures(field))).collect(),
+            }
+        })
+    }
+
+    /// Those of several nodes together. One that was asked twice, as slots have moved to it, counts once.
+    pub(super) fn sum(mut all: Vec<Figures>) -> Figures {
+        all.sort_by(|one, other| one.node.cmp(&other.node));
+        all.dedup_by(|one, other| one.node == other.node);
+        let missing: f64 = all.iter().map(|one| 1.0 - one.share).sum();
+        let mut sum =
+            Figures { share: 1.0 - missing / all.len().max(1) as f64, ..Figures::default() };
+        for one in all {
+            sum.documents += one.documents;
+            sum.terms += one.terms;
+            sum.records += one.records;
+            sum.bytes = std::array::from_fn(|at| sum.bytes[at] + one.bytes[at]);
+            sum.indexing_micros += one.indexing_micros;
+            sum.failures.add(one.failures);
+            let fields = sum.field_failures.len().max(one.field_failures.len());
+            sum.field_failures.resize_with(fields, Unfit::default);
+            sum.field_failures
+                .iter_mut()
+                .zip(one.field_failures)
+                .for_each(|(all, own)| all.add(own));
+        }
+        sum
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_counts_once() {
+        let of = |node: &str, documents, share| Figures {
+            node: node.to_owned(),
+            documents,
+            share,
+            ..Figures::default()
+        };
+        let sum = Figures::sum(vec![of("a", 1, 1.0), of("b", 10, 0.5), of("a", 1, 1.0)]);
+        assert_eq!((sum.documents, sum.share), (11, 0.75));
+    }
+}

@@ -1,0 +1,107 @@
+//! `FT.SPELLCHECK`: the words that were meant.
+
+use serde::{Deserialize, Serialize};
+use slotward_commands::CmdError;
+use slotward_resp::{Args, Protocol, Reply};
+use slotward_search::{Misspelled, SpellCheck};
+
+use super::super::SearchIndex;
+use super::super::execution::{catch_up, refusal, rest};
+use super::settings::defaults;
+use super::{find, questions};
+use crate::cluster::questions::ask_all;
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// Words that are compared before other clients have their turn.
+const STEPS: u32 = 4096;
+
+/// What one node finds wrong with a query.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Checked {
+    /// How many documents it has.
+    documents: u64,
+    /// Number, word and suggestions of each [`Misspelled`].
+    words: Vec<(usize, Box<str>, Suggestions)>,
+}
+
+type Suggestions = Vec<(f64, Box<[u8]>)>;
+
+fn parse(
+    call: &NodeCall<'_>,
+    index: &SearchIndex,
+    words: Args<'_>,
+) -> Result<SpellCheck, CmdError> {
+    let (words, settings): (Vec<&[u8]>, _) = (words.iter().collect(), defaults(call));
+    let parse = |all: &_| SpellCheck::parse(&words, &index.definition(), all, &settings);
+    call.node.search.with_dictionaries(parse).map_err(refusal)
+}
+
+/// `FT.SPELLCHECK name query [DISTANCE n] [TERMS INCLUDE|EXCLUDE dictionary]`
+pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
+    let (index, words) = (find(call, call.arg(1))?, call.argv.from(2));
+    let check = parse(call, &index, words)?;
+    index.note_dialect(check.dialect);
+    let words = questions::words(call, &index, words);
+    let shares = ask_all(call, &questions::Spelling(words.clone()), words.as_args()).await?;
+    let documents = shares.iter().map(|share| share.documents).sum();
+    let word = |(number, word, suggestions)| Misspelled { number, word, suggestions };
+    let share = |one: Checked| (one.documents, one.words.into_iter().map(word).collect());
+    let found = Misspelled::of_all(shares.into_iter().map(share).collect());
+    reply(call.reply, found, check.counts_documents.then_some(documents));
+    Ok(())
+}
+
+/// Checks against the words of this node.
+pub(super) async fn check_here(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    words: Args<'_>,
+) -> Result<Checked, CmdError> {
+    catch_up(call, index).await;
+    let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
+    while search
+        .with_dictionaries(|all| index.look(|content| check.step(&content.index, all, STEPS)))
+    {
+        rest(call).await;
+    }
+    let words = check.finish().into_iter().map(|one| (one.number, one.word, one.suggestions));
+    let documents = index.look(|content| content.index.len() as u64);
+    Ok(Checked { documents, words: words.collect() })
+}
+
+/// With the number of all documents, suggestions tell how many of them have a word, and not which part.
+fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
+    let (is_map, more) = (reply.protocol() != Protocol::Resp2, usize::from(documents.is_some()));
+    if is_map {
+        reply.map(1 + more);
+        if let Some(documents) = documents {
+            reply.bulk(b"total_docs");
+            reply.unsigned(documents);
+        }
+        reply.bulk(b"results");
+        reply.map(found.len());
+    } else {
+        reply.array(found.len() + more);
+        documents.into_iter().for_each(|documents| reply.unsigned(documents));
+    }
+    for misspelled in found {
+        if !is_map {
+            reply.array(3);
+            reply.bulk(b"TERM");
+        }
+        reply.bulk(misspelled.word.as_bytes());
+        reply.array(misspelled.suggestions.len());
+        for (part, word) in misspelled.suggestions {
+            let score = documents.map_or(part, |all| (part * all as f64).round());
+            if is_map {
+                reply.map(1);
+                reply.bulk(&word);
+                reply.double(score);
+            } else {
+                reply.array(2);
+                reply.double(score);
+                reply.bulk(&word);
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Why an answer may lack documents.
+
+use serde::{Deserialize, Serialize};
+use slotward_resp::Reply;
+
+pub(super) const TIMED_OUT: &str = "Timeout limit was reached";
+
+/// What a reply warns of.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Warnings {
+    pub(crate) timed_out: bool,
+    /// The index is being built.
+    pub(crate) is_incomplete: bool,
+    /// A pattern fits more words than it may stand for.
+    pub(crate) is_truncated: bool,
+}
+
+impl Warnings {
+    /// Adds those of another share of the answer.
+    pub(super) fn add(&mut self, other: Warnings) {
+        self.timed_out |= other.timed_out;
+        self.is_incomplete |= other.is_incomplete;
+        self.is_truncated |= other.is_truncated;
+    }
+
+    /// What clients are told.
+    pub(super) fn texts(self) -> impl Iterator<Item = &'static str> + Clone {
+        let all = [
+            (self.timed_out, TIMED_OUT),
+            (self.is_incomplete, "The index is being built: documents may be missing"),
+            (self.is_truncated, "Max prefix expansions limit was reached"),
+        ];
+        all.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text)
+    }
+
+    /// Writes the last part of a reply in RESP3.
+    pub(super) fn reply(self, reply: &mut Reply) {
+        reply.bulk(b"warning");
+        reply.array(self.texts().count());
+        self.texts().for_each(|text| reply.bulk(text.as_bytes()));
+    }
+}

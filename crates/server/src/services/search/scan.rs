@@ -1,0 +1,145 @@
+//! The scan for keys that are older than their index. It goes around the slots for as long as an index needs it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, ValueRef};
+use slotward_search::Threads;
+use slotward_types::Slot;
+
+use super::Search;
+use super::copied::Copied;
+use super::feed::{Fed, STRETCH};
+use super::index::SearchIndex;
+use crate::platform::clock;
+
+/// So long may documents take that several threads index together. Queries of their index wait meanwhile.
+const STRETCH_TOGETHER: Duration = Duration::from_micros(800);
+const TOGETHER_MAX: usize = 4096;
+
+/// Where the scan is within a slot.
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    cursor: u64,
+    /// About how many documents several threads index in a stretch.
+    together: usize,
+}
+
+/// Documents that wait to be indexed, by the names of their indexes.
+#[derive(Default)]
+struct Copies {
+    by_index: BTreeMap<Box<[u8]>, ForIndex>,
+    len: usize,
+}
+
+type ForIndex = (Arc<SearchIndex>, Vec<Copied>);
+
+impl Search {
+    /// Indexes old keys for a stretch. The caller is inside the barrier, and may hold slots.
+    pub(super) fn scan(
+        &self,
+        mut held: Option<&mut Locked<'static>>,
+        threads: Option<&dyn Threads>,
+    ) -> Fed {
+        if !self.is_any_scanning() {
+            return Fed::Done;
+        }
+        let mut scan = self.feeding.lock();
+        let begun = Instant::now();
+        loop {
+            let wanted = if threads.is_some() { scan.together.max(1) } else { 1 };
+            let (mut copies, mut position) =
+                (Copies::default(), self.scanned.load(Ordering::Relaxed));
+            let mut fed = Fed::More;
+            while fed == Fed::More && copies.len < wanted {
+                fed = self.copy_next(held.as_deref_mut(), &mut position, &mut scan, &mut copies);
+                if begun.elapsed() > STRETCH {
+                    break;
+                }
+            }
+            let (count, copied_at) = (copies.len, Instant::now());
+            for (index, documents) in copies.by_index.into_values() {
+                index.change(|content| content.put_old(&documents, threads));
+            }
+            // An index is complete when it has the documents, not when they are copied.
+            self.scanned.store(position, Ordering::Relaxed);
+            if threads.is_some() && count > 0 {
+                let fitting = count as f64 * STRETCH_TOGETHER.div_duration_f64(copied_at.elapsed());
+                scan.together = (fitting as usize).min(2 * wanted).min(TOGETHER_MAX);
+            }
+            if fed != Fed::More || begun.elapsed() > STRETCH {
+                return fed;
+            }
+        }
+    }
+
+    /// Whether an index lacks old keys.
+    pub(super) fn is_any_scanning(&self) -> bool {
+        self.scanned.load(Ordering::Relaxed) < self.scan_until.load(Ordering::Relaxed)
+    }
+
+    /// Copies some documents of the next slot that has keys. The position counts the slots that were passed.
+    fn copy_next(
+        &self,
+        held: Option<&mut Locked<'static>>,
+        position: &mut u64,
+        scan: &mut Scan,
+        copies: &mut Copies,
+    ) -> Fed {
+        if *position >= self.scan_until.load(Ordering::Relaxed) {
+            return Fed::Done;
+        }
+        let at = (*position % u64::from(Slot::COUNT)) as u16;
+        let at = Slot::new(at.into()).expect("it is below the number of slots");
+        let next = self.keyspace.next_used_slot(DbIndex(0), at);
+        let passed = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
+        if passed > 0 {
+            (*position, scan.cursor) = (*position + passed as u64, 0);
+            return Fed::More;
+        }
+        let from = (at, *position, scan.cursor);
+        scan.cursor = match held {
+            Some(locked) if locked.holds(at) => self.copy_some(from, locked, copies),
+            _ => match self.keyspace.try_lock(at) {
+                Some(guard) => self.copy_some(from, &mut Locked::from(guard), copies),
+                None => return Fed::Blocked(at),
+            },
+        };
+        *position += u64::from(scan.cursor == 0);
+        Fed::More
+    }
+
+    /// Copies some documents of a slot, which is held, for the indexes that lack them. Gives the next cursor.
+    fn copy_some(
+        &self,
+        (slot, position, cursor): (Slot, u64, u64),
+        locked: &mut Locked<'static>,
+        copies: &mut Copies,
+    ) -> u64 {
+        let (db, now, policy) = (DbIndex(0), clock::unix_now(), ExpiryPolicy::Hide);
+        let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);
+        let catalog = self.catalog.read();
+        view.scan_slot(slot, cursor, &mut |entry| {
+            // What waits in the inbox comes from there.
+            if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_))
+                || self.inbox.has(entry.key)
+            {
+                return;
+            }
+            for index in
+                catalog.covering(entry.key).into_iter().filter(|one| one.is_to_scan(position))
+            {
+                let Some(copy) = index.sources.read().copy(entry.key, &entry.value) else {
+                    continue;
+                };
+                copies.len += 1;
+                match copies.by_index.get_mut(&index.name) {
+                    Some((_, documents)) => documents.push(copy),
+                    None => drop(copies.by_index.insert(index.name.clone(), (index, vec![copy]))),
+                }
+            }
+        })
+    }
+}
