@@ -1,7 +1,6 @@
 //! Running queries over the indexes of this node, a stretch at a time.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -17,8 +16,6 @@ use super::shown::value_at;
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
 
-/// The first query helps for so long with keys that are older than its index. Small data sets are complete at once.
-const SCAN_PATIENCE: Duration = Duration::from_millis(50);
 /// Steps of a query between which others have their turns.
 const STEPS: u32 = 4096;
 /// The same for documents that are read.
@@ -41,12 +38,7 @@ pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
     let (until, begun) = (search.now(), Instant::now());
     loop {
-        let mut scans =
-            search.is_scanning(index) && !index.is_slow_to_build.load(Ordering::Relaxed);
-        if scans && begun.elapsed() > SCAN_PATIENCE {
-            index.is_slow_to_build.store(true, Ordering::Relaxed);
-            scans = false;
-        }
+        let scans = search.wants_help(index, begun.elapsed());
         if let Some(locked) = &mut call.held {
             // A transaction holds all slots, and nobody else goes on meanwhile.
             if let Fed::More = step(&search, Some(locked), until, scans) {

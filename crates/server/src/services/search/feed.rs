@@ -7,6 +7,7 @@
 use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
@@ -151,7 +152,10 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                 let _inside = participant.enter();
                 match search.feed(None, u64::MAX) {
                     Fed::Done if search.is_any_scanning() => {
-                        search.scan(None, helpers.as_ref().map(|all| all as &dyn Threads))
+                        let fed =
+                            search.scan(None, helpers.as_ref().map(|all| all as &dyn Threads));
+                        search.thread_scanned_at.store(clock::boot_now().0, Ordering::Relaxed);
+                        fed
                     }
                     fed => fed,
                 }

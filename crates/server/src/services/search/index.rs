@@ -25,7 +25,7 @@ pub(crate) struct SearchIndex {
     pub(super) sources: RwLock<Sources>,
     /// All keys from before the index are in it when the scan has passed so many slots.
     pub(super) complete_at: AtomicU64,
-    /// A query has helped to build it, and that was not enough. Later ones do not wait for it.
+    /// A query has helped to build it, and that was not enough.
     pub(super) is_slow_to_build: AtomicBool,
     /// How many commands have used it.
     pub(crate) uses: AtomicU64,

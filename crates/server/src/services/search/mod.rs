@@ -54,6 +54,8 @@ pub(crate) struct Search {
     /// How many slots the scan has passed, and how many it is to pass.
     scanned: AtomicU64,
     scan_until: AtomicU64,
+    /// When the thread has last scanned, on the steady clock.
+    thread_scanned_at: AtomicU64,
     bell: Bell,
     limits: EncodingLimits,
     seed: u64,
@@ -119,6 +121,7 @@ impl Search {
             in_flight: RwLock::default(),
             scanned: AtomicU64::new(0),
             scan_until: AtomicU64::new(0),
+            thread_scanned_at: AtomicU64::new(0),
             bell: Bell::default(),
             limits: EncodingLimits::default(),
             seed,

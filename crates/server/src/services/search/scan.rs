@@ -18,6 +18,10 @@ use crate::platform::clock;
 /// So long may documents take that several threads index together. Queries of their index wait meanwhile.
 const STRETCH_TOGETHER: Duration = Duration::from_micros(800);
 const TOGETHER_MAX: usize = 4096;
+/// A query helps at most so long with the scan for its index.
+const HELP_MAX: Duration = Duration::from_millis(50);
+/// The thread that scans gets too little of the processors if its last stretch is longer ago.
+const STARVED_MS: u64 = 3;
 
 /// Where the scan is within a slot.
 #[derive(Debug, Default)]
@@ -73,6 +77,20 @@ impl Search {
                 return fed;
             }
         }
+    }
+
+    /// Whether a query that has taken so long is to help with the scan. The first one does, so a small index is complete
+    /// at once. Later ones do while the thread does not get on, as on a machine without a free processor.
+    pub(super) fn wants_help(&self, index: &SearchIndex, taken: Duration) -> bool {
+        if !self.is_scanning(index) {
+            return false;
+        }
+        if taken > HELP_MAX {
+            index.is_slow_to_build.store(true, Ordering::Relaxed);
+            return false;
+        }
+        !index.is_slow_to_build.load(Ordering::Relaxed)
+            || clock::boot_now().0 > self.thread_scanned_at.load(Ordering::Relaxed) + STARVED_MS
     }
 
     /// Whether an index lacks old keys.

@@ -19,7 +19,6 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
     let words: Vec<&[u8]> = call.argv.from(2).iter().collect();
     let (settings, definition) = (defaults(call), index.definition());
     let request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
-    index.note_dialect(request.options.dialect);
     let text = request.query.explain(&definition);
     if by_line {
         let lines: Vec<&str> = text.split('\n').collect();
