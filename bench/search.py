@@ -260,8 +260,8 @@ def main() -> None:
         for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
             server = Server(folder, *command)
             sides.append([*writes(server, docs, options.seconds), *queries(server, docs),
-                          *neighbours(server, options.seconds), *build(server, len(docs)),
-                          *sizes(server, len(docs)), *graph(server, points[400:], points[:400])])
+                          *neighbours(server, options.seconds), *sizes(server, len(docs)),
+                          *build(server, len(docs)), *graph(server, points[400:], points[:400])])
             server.process.kill()
     print(f"{'':34}{'ours':>12}{'Redis Stack':>12}{'ratio':>8}   bar")
     for ours, theirs in zip(*sides):
