@@ -2,16 +2,16 @@
 
 use super::*;
 
-/// A thread for each job.
-struct Each;
+/// Does the last job first: their order must not matter.
+struct Backwards;
 
-impl Threads for Each {
+impl Threads for Backwards {
     fn count(&self) -> usize {
         3
     }
 
     fn run(&self, jobs: Vec<Job<'_>>) {
-        std::thread::scope(|scope| jobs.into_iter().for_each(|job| drop(scope.spawn(job))));
+        jobs.into_iter().rev().for_each(|job| job());
     }
 }
 
@@ -39,7 +39,7 @@ fn the_index_is_the_same() {
     bulk.hashes = single.hashes.clone();
     let all: Vec<_> = (0..).map(Locator).zip(single.hashes.iter().map(|(hash, _)| hash)).collect();
     let batches = [&all[..0], &all[..1], &all[1..90], &all[90..]];
-    let numbers = batches.into_iter().flat_map(|some| bulk.index.put_new(some, &Each));
+    let numbers = batches.into_iter().flat_map(|some| bulk.index.put_new(some, &Backwards));
     assert_eq!(numbers.map(|number| number.is_some()).collect::<Vec<_>>(), fits);
     let figures =
         |index: &Index| (index.len(), index.terms(), index.records(), index.sizes().postings);

@@ -318,7 +318,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -4,
             Flags::READ,
             &[
-                Arg::one_of("action", &[Arg::word("read", "READ"), Arg::word("del", "DEL")]),
+                Arg::one_of(
+                    "action",
+                    &[Arg::word("read", "READ"), Arg::word("del", "DEL"), Arg::word("gc", "GC")],
+                ),
                 INDEX,
                 Arg::integer("cursor"),
                 Arg::integer("count").token("COUNT").optional(),
@@ -403,7 +406,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -3,
             Flags::ADMIN,
             &[
-                Arg::one_of("action", &[Arg::word("get", "GET"), Arg::word("set", "SET")]),
+                Arg::one_of(
+                    "action",
+                    &[Arg::word("get", "GET"), Arg::word("set", "SET"), Arg::word("help", "HELP")],
+                ),
                 Arg::string("option"),
                 Arg::string("value").optional(),
             ],
