@@ -10,7 +10,7 @@ use io_uring::types::BufRingEntry;
 /// The number under which the kernel knows them.
 pub(crate) const GROUP: u16 = 0;
 /// When more is received at once than they hold, the other sockets are read by system calls.
-const COUNT: u16 = 256;
+pub(crate) const COUNT: u16 = 256;
 /// A pipeline of 64 short commands fits into one.
 const BYTES: usize = 4 << 10;
 /// The list of free buffers comes first: it has to begin a page.
@@ -19,6 +19,21 @@ const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
 
 // The kernel masks a counter that wraps at 2^16.
 const _: () = assert!(COUNT.is_power_of_two());
+
+/// A buffer that the kernel has filled, and does not have back yet.
+pub(crate) struct Filled {
+    id: u16,
+    len: usize,
+}
+
+impl Filled {
+    /// # Safety
+    /// A completion has named this buffer and this length, and is looked at once.
+    pub(crate) unsafe fn new(id: u16, len: usize) -> Filled {
+        assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
+        Filled { id, len }
+    }
+}
 
 /// The buffers and their list, in a mapping of their own.
 pub(crate) struct Buffers {
@@ -45,11 +60,9 @@ impl Buffers {
     }
 
     /// Appends what the kernel has put into a buffer, and gives the buffer back.
-    ///
-    /// # Safety
-    /// A completion has named this buffer and this length, and the buffer has not been given back since.
-    pub(crate) unsafe fn take(&mut self, id: u16, len: usize, into: &mut Vec<u8>) {
-        assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
+    #[allow(clippy::needless_pass_by_value, reason = "a buffer is given back once")]
+    pub(crate) fn take(&mut self, filled: Filled, into: &mut Vec<u8>) {
+        let Filled { id, len } = filled;
         // SAFETY: within the mapping; the kernel leaves the buffer alone until it is provided again.
         into.extend_from_slice(unsafe { std::slice::from_raw_parts(self.address(id), len) });
         self.provide(id);

@@ -5,8 +5,10 @@
 //! nothing of RESP. The runtime still sleeps in `epoll`, where the ring is one descriptor among others.
 //!
 //! **Invariants:** bytes arrive in order and once, whichever way they were read. A socket that nobody reads from soon
-//! stops receiving. The kernel is never left with an address or a descriptor that has been given back.
+//! stops receiving, and what it has by then waits in the ring's buffers, not on the heap. The kernel is never left with
+//! an address or a descriptor that has been given back.
 
+mod backlog;
 mod buffers;
 mod queues;
 mod ring;

@@ -10,7 +10,8 @@ use std::task::Waker;
 use io_uring::types::{CancelBuilder, Fd};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
-use crate::buffers::{Buffers, GROUP};
+use crate::backlog::Backlog;
+use crate::buffers::{Buffers, Filled, GROUP};
 use crate::state::{BULK_BYTES, Reading, State, Writing};
 
 const SUBMISSIONS: u32 = 256;
@@ -50,6 +51,8 @@ impl Request {
 pub(crate) struct Queues {
     ring: IoUring,
     buffers: Buffers,
+    /// Only a socket that has [`BULK_BYTES`] in [`State::received`] has more here.
+    backlog: Backlog,
     sockets: Vec<Option<State>>,
     vacant: Vec<Index>,
     /// The replies of this round, one behind the other.
@@ -80,6 +83,7 @@ impl Queues {
         Ok(Queues {
             ring,
             buffers,
+            backlog: Backlog::default(),
             sockets: Vec::new(),
             vacant: Vec::new(),
             outgoing: Vec::new(),
@@ -110,16 +114,45 @@ impl Queues {
 
     /// Takes a socket out of the table, unless the kernel still has a request that names it.
     pub(crate) fn remove(&mut self, index: Index) -> Option<State> {
-        let state = self.sockets[index].take_if(|state| state.requests == 0)?;
+        let mut state = self.sockets[index].take_if(|state| state.requests == 0)?;
+        while let Some(buffer) = self.backlog.next_of(index) {
+            self.buffers.take(buffer, &mut state.received);
+            if state.is_abandoned {
+                state.received.clear();
+            }
+        }
         self.vacant.push(index);
         Some(state)
     }
 
+    /// Gives a socket that has been read from the next of its backlog.
+    #[inline]
+    pub(crate) fn refill(&mut self, index: Index) {
+        let Some(state) = &mut self.sockets[index] else { return };
+        while state.received.len() < BULK_BYTES
+            && let Some(buffer) = self.backlog.next_of(index)
+        {
+            self.buffers.take(buffer, &mut state.received);
+        }
+    }
+
+    /// Whether the kernel has few buffers, even after those were copied that nobody reads.
+    fn lacks_buffers(&mut self) -> bool {
+        while self.backlog.is_long() {
+            let Some((index, buffer)) = self.backlog.next_overdue() else { return true };
+            let state = self.sockets[index].as_mut().expect("a socket takes its backlog with it");
+            self.buffers.take(buffer, &mut state.received);
+        }
+        false
+    }
+
     /// Has the kernel receive for a socket, or say when there is something.
     pub(crate) fn await_bytes(&mut self, index: Index) {
+        // Without a buffer, a request to receive ends at once and would be made again and again.
+        let lacks_buffers = self.lacks_buffers();
         let state = self.state(index);
         let socket = Fd(state.stream.as_raw_fd());
-        if state.is_bulk() {
+        if state.is_bulk() || lacks_buffers {
             state.reading = Reading::Polling;
             let poll = opcode::PollAdd::new(socket, libc::POLLIN as u32);
             self.push(index, Request::Readable, poll.build());
@@ -221,9 +254,13 @@ impl Queues {
         let (index, request) = Request::of_tag(completion.user_data());
         let (result, is_last) = (completion.result(), !cqueue::more(completion.flags()));
         let state = self.sockets[index].as_mut().expect("a socket stays while it has a request");
-        if let Some(buffer) = cqueue::buffer_select(completion.flags()) {
+        if let Some(id) = cqueue::buffer_select(completion.flags()) {
             // SAFETY: this completion names the buffer, and is looked at once.
-            unsafe { self.buffers.take(buffer, result.max(0) as usize, &mut state.received) };
+            let buffer = unsafe { Filled::new(id, result.max(0) as usize) };
+            match state.received.len() < BULK_BYTES {
+                true => self.buffers.take(buffer, &mut state.received),
+                false => self.backlog.keep(index, buffer),
+            }
         }
         match request {
             Request::Receive if is_last => state.on_last_receive(result),

@@ -28,7 +28,7 @@ impl Socket {
     }
 
     #[inline]
-    fn with<T>(&self, action: impl FnOnce(&mut Queues, Index) -> T) -> T {
+    pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Queues, Index) -> T) -> T {
         action(&mut self.queues.borrow_mut(), self.index.expect("it leaves the ring as it ends"))
     }
 
@@ -90,6 +90,7 @@ impl Socket {
                     received.drain(..len);
                     state.received = received;
                 }
+                queues.refill(index);
                 return Ok(());
             }
             match state.reading {

@@ -45,7 +45,7 @@ pub(crate) struct State {
     pub(crate) stream: TcpStream,
     pub(crate) reading: Reading,
     pub(crate) writing: Writing,
-    /// What the kernel has received and nobody has read.
+    /// What the kernel has received and nobody has read, or the beginning of that: the rest is in the backlog.
     pub(crate) received: Vec<u8>,
     /// What came of the last write of a round.
     pub(crate) sent: Option<io::Result<usize>>,

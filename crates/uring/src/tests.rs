@@ -3,10 +3,13 @@
 use std::future::poll_fn;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::ReadBuf;
 use tokio::task::{spawn_local, yield_now};
 
+use crate::state::Reading;
 use crate::{Ring, Socket};
 
 fn with_ring(test: impl AsyncFnOnce(Ring)) {
@@ -152,6 +155,63 @@ fn a_socket_that_is_not_read_stops_receiving_and_leaves_with_what_it_has() {
         stream.set_nonblocking(false).unwrap();
         stream.read_to_end(&mut received).unwrap();
         assert!(received == all[..written]);
+    });
+}
+
+/// A socket whose client has sent all that the kernel takes, with these bytes, and that nobody reads.
+async fn flooded(ring: &Ring) -> (Socket, TcpStream, Vec<u8>) {
+    let (socket, mut client) = pair(ring);
+    socket.inspect(|stream| SockRef::from(stream).set_recv_buffer_size(4 << 20)).unwrap();
+    client.write_all(b"first").unwrap();
+    assert_eq!(read(&socket, 100).await, b"first");
+    client.set_nonblocking(true).unwrap();
+    let (mut sent, mut written) = (pattern(4 << 20, 0), 0);
+    for _ in 0..50 {
+        written += client.write(&sent[written..]).unwrap_or(0);
+        yield_now().await;
+    }
+    sent.truncate(written);
+    (socket, client, sent)
+}
+
+#[test]
+fn a_burst_is_not_copied_before_it_is_read() {
+    with_ring(async |ring| {
+        let (socket, _client, sent) = flooded(&ring).await;
+        assert!(sent.len() > 64 << 10, "{} bytes were sent", sent.len());
+        let mut received = Vec::new();
+        while received.len() < sent.len() {
+            let copied = socket.with(|queues, index| queues.state(index).received.capacity());
+            assert!(copied <= 32 << 10, "{copied} bytes on the heap");
+            received.extend(read(&socket, 5000).await);
+        }
+        assert!(received == sent);
+    });
+}
+
+#[test]
+fn sockets_that_nobody_reads_keep_no_other_from_being_served() {
+    with_ring(async |ring| {
+        let mut stalled = Vec::new();
+        for _ in 0..8 {
+            stalled.push(flooded(&ring).await);
+        }
+        // The second time their buffers are overdue.
+        for pause_ms in [0, 1100] {
+            beside(move || std::thread::sleep(Duration::from_millis(pause_ms))).await;
+            let (socket, mut client) = pair(&ring);
+            client.write_all(b"served").unwrap();
+            assert_eq!(read(&socket, 100).await, b"served");
+            let reading = socket.with(|queues, index| queues.state(index).reading);
+            assert!(pause_ms == 0 || reading == Reading::Receiving, "{reading:?}");
+        }
+        for (socket, _client, sent) in stalled {
+            let mut received = Vec::new();
+            while received.len() < sent.len() {
+                received.extend(read(&socket, 64 << 10).await);
+            }
+            assert!(received == sent);
+        }
     });
 }
 
