@@ -18,19 +18,29 @@ pub(super) trait Number: Copy + std::fmt::Debug + Send + Sync + 'static {
     fn square(a: &[Self], b: &[Self]) -> f64;
 }
 
-widened! {
-    fn dot_f32(a: &[f32], b: &[f32]) -> f32 = dot_f32_plain;
-    fn square_f32(a: &[f32], b: &[f32]) -> f32 = square_f32_plain;
-    fn dot_f64(a: &[f64], b: &[f64]) -> f64 = dot_f64_plain;
-    fn square_f64(a: &[f64], b: &[f64]) -> f64 = square_f64_plain;
-}
+/// Defines the sums of [`Number`] for one type: each number is read as a float of this type, in which they are added.
+macro_rules! float_sums {
+    ($number:ty, $float:ty, $get:expr) => {
+        fn dot(a: &[$number], b: &[$number]) -> f64 {
+            float_sums!(@sum $number, $float, |a, b| $get(a) * $get(b));
+            sum(a, b).into()
+        }
 
-macro_rules! sum {
-    ($name:ident, $number:ty, $step:expr) => {
+        fn square(a: &[$number], b: &[$number]) -> f64 {
+            float_sums!(@sum $number, $float, |a, b| {
+                let difference = $get(a) - $get(b);
+                difference * difference
+            });
+            sum(a, b).into()
+        }
+    };
+    (@sum $number:ty, $float:ty, $step:expr) => {
+        widened! { fn sum(a: &[$number], b: &[$number]) -> $float = plain; }
+
         #[inline(always)]
-        fn $name(a: &[$number], b: &[$number]) -> $number {
-            let step: fn($number, $number) -> $number = $step;
-            let mut sums = [0 as $number; LANES];
+        fn plain(a: &[$number], b: &[$number]) -> $float {
+            let step: fn($number, $number) -> $float = $step;
+            let mut sums = [0 as $float; LANES];
             let (a_whole, a_rest) = a.as_chunks::<LANES>();
             let (b_whole, b_rest) = b.as_chunks::<LANES>();
             for (a, b) in a_whole.iter().zip(b_whole) {
@@ -40,7 +50,7 @@ macro_rules! sum {
             }
             // Apart, so that the others can stay in registers.
             if !a_rest.is_empty() {
-                let mut rest = [0 as $number; LANES];
+                let mut rest = [0 as $float; LANES];
                 for (rest, (a, b)) in rest.iter_mut().zip(a_rest.iter().zip(b_rest)) {
                     *rest = step(*a, *b);
                 }
@@ -60,11 +70,6 @@ macro_rules! sum {
     };
 }
 
-sum!(dot_f32_plain, f32, |a, b| a * b);
-sum!(square_f32_plain, f32, |a, b| (a - b) * (a - b));
-sum!(dot_f64_plain, f64, |a, b| a * b);
-sum!(square_f64_plain, f64, |a, b| (a - b) * (a - b));
-
 impl Number for f32 {
     fn read(bytes: &[u8]) -> Vec<f32> {
         bytes.as_chunks().0.iter().map(|number| f32::from_le_bytes(*number)).collect()
@@ -78,13 +83,7 @@ impl Number for f32 {
         value as f32
     }
 
-    fn dot(a: &[f32], b: &[f32]) -> f64 {
-        dot_f32(a, b).into()
-    }
-
-    fn square(a: &[f32], b: &[f32]) -> f64 {
-        square_f32(a, b).into()
-    }
+    float_sums!(f32, f32, f32::from);
 }
 
 impl Number for f64 {
@@ -100,13 +99,7 @@ impl Number for f64 {
         value
     }
 
-    fn dot(a: &[f64], b: &[f64]) -> f64 {
-        dot_f64(a, b)
-    }
-
-    fn square(a: &[f64], b: &[f64]) -> f64 {
-        square_f64(a, b)
-    }
+    float_sums!(f64, f64, f64::from);
 }
 
 /// `FLOAT16`: 5 bits of exponent, 10 of fraction.
@@ -118,15 +111,16 @@ pub(super) struct Half(u16);
 pub(super) struct Brief(u16);
 
 impl Half {
+    /// All three cases are computed and one is chosen, so that many numbers can be read at once.
+    #[inline(always)]
     fn get(self) -> f32 {
-        let (exponent, fraction) = (self.0 >> 10 & 0x1f, u32::from(self.0 & 0x3ff));
-        let size = match exponent {
-            0 => fraction as f32 / f32::from(1u16 << 14) / 1024.0,
-            0x1f if fraction == 0 => f32::INFINITY,
-            0x1f => f32::NAN,
-            _ => f32::from_bits((u32::from(exponent) + 112) << 23 | fraction << 13),
-        };
-        if self.0 >> 15 == 0 { size } else { -size }
+        let (size, sign) = (u32::from(self.0 & 0x7fff), u32::from(self.0 & 0x8000) << 16);
+        let normal = (size << 13) + (112 << 23);
+        let infinite = normal | 0xff << 23;
+        // Steps of 2^-24.
+        let tiny = (size.cast_signed() as f32 / 16_777_216.0).to_bits();
+        let finite = if size < 0x0400 { tiny } else { normal };
+        f32::from_bits(sign | if size < 0x7c00 { finite } else { infinite })
     }
 
     fn new(value: f32) -> Half {
@@ -148,6 +142,7 @@ impl Half {
 }
 
 impl Brief {
+    #[inline(always)]
     fn get(self) -> f32 {
         f32::from_bits(u32::from(self.0) << 16)
     }
@@ -181,13 +176,7 @@ macro_rules! short_number {
                 $name::new(value as f32)
             }
 
-            fn dot(a: &[$name], b: &[$name]) -> f64 {
-                a.iter().zip(b).map(|(a, b)| a.get() * b.get()).sum::<f32>().into()
-            }
-
-            fn square(a: &[$name], b: &[$name]) -> f64 {
-                a.iter().zip(b).map(|(a, b)| (a.get() - b.get()).powi(2)).sum::<f32>().into()
-            }
+            float_sums!($name, f32, $name::get);
         }
     };
 }
@@ -212,13 +201,23 @@ macro_rules! byte_number {
             }
 
             fn dot(a: &[$name], b: &[$name]) -> f64 {
-                a.iter().zip(b).map(|(a, b)| i32::from(*a) * i32::from(*b)).sum::<i32>().into()
+                byte_number!(@sum $name, |a, b| i32::from(a) * i32::from(b));
+                sum(a, b).into()
             }
 
             fn square(a: &[$name], b: &[$name]) -> f64 {
-                let square = |(a, b): (&$name, &$name)| (i32::from(*a) - i32::from(*b)).pow(2);
-                a.iter().zip(b).map(square).sum::<i32>().into()
+                byte_number!(@sum $name, |a, b| i32::from(a - b) * i32::from(a - b));
+                sum(a, b).into()
             }
+        }
+    };
+    (@sum $name:ident, $step:expr) => {
+        widened! { fn sum(a: &[$name], b: &[$name]) -> i32 = plain; }
+
+        #[inline(always)]
+        fn plain(a: &[$name], b: &[$name]) -> i32 {
+            let step: fn(i16, i16) -> i32 = $step;
+            a.iter().zip(b).map(|(a, b)| step((*a).into(), (*b).into())).sum()
         }
     };
 }
@@ -240,6 +239,9 @@ mod tests {
             let value = Brief(bits).get();
             assert!(value.is_nan() || Brief::new(value).0 == bits, "{bits:x}");
         }
+        let odd = [0x0001, 0x83ff, 0x7c00, 0xfc00].map(|bits| Half(bits).get());
+        assert_eq!(odd, [2f32.powi(-24), -1023.0 * 2f32.powi(-24), f32::INFINITY, -f32::INFINITY]);
+        assert!(Half(0x7c01).get().is_nan());
         assert_eq!(Half(0x3555).get(), 0.333_251_95);
         assert_eq!((Half::new(1.0 / 3.0).0, Half::new(70_000.0).0), (0x3555, 0x7c00));
     }

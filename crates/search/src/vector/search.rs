@@ -177,7 +177,9 @@ impl VectorSearch {
     fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Near>> {
         let (hnsw, graph) = field.hnsw()?;
         let mut looks = GRAPH_LOOKS_MAX;
-        let accept = |row: u32| self.accepted.has(field.docs[row as usize]);
+        // Each row of the graph has a document.
+        let is_any = matches!(self.accepted, Accepted::All);
+        let accept = |row: u32| is_any || self.accepted.has(field.docs[row as usize]);
         match self.wanted {
             Wanted::Nearest { count, candidates } => {
                 let mut keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
