@@ -686,3 +686,28 @@ def test_the_scan_counts_an_unfit_document_once_wherever_it_begins(node):
         index = node.client().ft(name)
         eventually(lambda index=index: int(index.info()["indexing"]) == 0, "the index")
         assert (int(index.info()["num_docs"]), int(index.info()["hash_indexing_failures"])) == (20_000, 20_000)
+
+
+def test_queries_of_a_pipeline_are_answered_together(node: Process) -> None:
+    create(node)
+    fill(node, 10)
+    client = node.client()
+    pipe = client.pipeline(transaction=False)
+    for number in range(200):
+        pipe.execute_command("SCAN", 0, "MATCH", f"book:{number}", "COUNT", 1)
+        pipe.execute_command("FT.TAGVALS", "books", "tag")
+    before = client.info("stats")["total_writes_processed"]
+    assert all(sorted(tags) == ["a", "b", "c"] for tags in pipe.execute()[1::2])
+    assert client.info("stats")["total_writes_processed"] - before < 200
+
+
+def test_a_write_is_acknowledged_before_the_query_behind_it_runs(node: Process) -> None:
+    create(node)
+    client = node.client()
+    pipe = client.pipeline(transaction=False)
+    for number in range(50):
+        pipe.hset(f"book:{number}", "tag", "a")
+        pipe.execute_command("FT.TAGVALS", "books", "tag")
+    before = client.info("stats")["total_writes_processed"]
+    pipe.execute()
+    assert client.info("stats")["total_writes_processed"] - before > 50

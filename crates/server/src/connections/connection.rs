@@ -24,7 +24,7 @@ use crate::execution::prepare::Prepared;
 use crate::execution::worker::{Lent, Worker};
 use crate::execution::writing::{self, deliver_mail};
 use crate::node::Node;
-use crate::platform::clock::{self, Ticks};
+use crate::platform::clock;
 use crate::platform::stream::{Accepted, Stream, poll_read_vec};
 use crate::services::clients::Client;
 
@@ -284,13 +284,7 @@ async fn serve_batch(
     lent.spans.append(&mut input.spans);
     lent.reply.set_protocol(conn.protocol);
     conn.client.note_input(buffer.len(), 0);
-    let mut batch = Batch {
-        worker,
-        conn,
-        scratch: &mut lent,
-        admission: Admission::new(&worker.node),
-        last: Ticks::now(),
-    };
+    let mut batch = Batch::new(worker, conn, &mut lent, Admission::new(&worker.node));
     batch.look_at_conn();
     batch.scratch.effects.set_wanted(batch.admission.live.data.notify);
     if let Some(answer) = answer {

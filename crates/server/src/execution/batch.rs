@@ -20,6 +20,9 @@ use crate::platform::stream::Stream;
 /// A connection that has been served for so long lets the others of its worker have their turns.
 const STRETCH_MICROS: f64 = 250.0;
 
+/// For so long the replies to queries wait for those to the next ones of a pipeline.
+const QUERIES_MICROS: f64 = 1000.0;
+
 /// A batch of commands being served: what its parts need of each other.
 pub(crate) struct Batch<'b> {
     /// The worker.
@@ -32,9 +35,29 @@ pub(crate) struct Batch<'b> {
     pub(crate) admission: Admission,
     /// When the last command ended.
     pub(crate) last: Ticks,
+    /// The replies so far, if they all answer queries.
+    queries: Option<Queries>,
 }
 
-impl Batch<'_> {
+/// Replies to commands that only read and may wait, such as `FT.SEARCH` and `SCAN`.
+#[derive(Clone, Copy)]
+struct Queries {
+    bytes: usize,
+    since: Ticks,
+}
+
+impl<'b> Batch<'b> {
+    /// It begins now.
+    #[inline]
+    pub(crate) fn new(
+        worker: &'b Rc<Worker>,
+        conn: &'b mut Conn,
+        scratch: &'b mut Scratch,
+        admission: Admission,
+    ) -> Self {
+        Batch { worker, conn, scratch, admission, last: Ticks::now(), queries: None }
+    }
+
     /// Executes everything that is complete in the buffer.
     ///
     /// # Errors
@@ -275,7 +298,33 @@ impl Batch<'_> {
         let replies = self.scratch.reply.as_bytes();
         writing::write(self.worker, stream, self.conn, replies, Moment::Immediately).await?;
         self.scratch.reply.truncate(0);
+        self.queries = None;
         output_buffer::be_patient(self.worker, stream, self.conn).await
+    }
+
+    /// The same before a query, unless they answer quick queries alone: a write for each costs a fifth of these. No
+    /// client waits longer to hear of a change that it has made.
+    pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), End> {
+        let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
+        let may_wait = |queries: Queries| {
+            let is_recent =
+                (now.since(queries.since) as f64) < QUERIES_MICROS * clock::ticks_per_micro();
+            is_recent && queries.bytes == bytes && bytes <= REPLY_BYTES_HELD
+        };
+        if self.queries.is_some_and(may_wait) {
+            // As after a write, nothing is owed: a master that hands over does not wait for queries.
+            return writing::write(self.worker, stream, self.conn, &[], Moment::Immediately).await;
+        }
+        self.flush(stream).await?;
+        self.queries = Some(Queries { bytes: 0, since: now });
+        Ok(())
+    }
+
+    /// The query has been answered.
+    pub(crate) fn note_query(&mut self) {
+        if let Some(queries) = &mut self.queries {
+            queries.bytes = self.scratch.reply.len();
+        }
     }
 
     /// Lets others see what the batch has changed about the connection.

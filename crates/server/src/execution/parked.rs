@@ -67,9 +67,14 @@ pub(crate) async fn wait(
             let mut is_done = exclusive_at_once(batch, buffer, index, id).await;
             if !is_done {
                 // It may take long; what was asked before it is answered now.
-                batch.flush(stream).await?;
+                let is_query = batch.worker.node.commands.info(id).flags.has(Flags::READ);
+                match is_query {
+                    true => batch.flush_before_query(stream).await?,
+                    false => batch.flush(stream).await?,
+                }
                 batch.renew()?;
                 is_done = node_command(batch, buffer, index, id).await;
+                batch.note_query();
             }
             // It may have changed anything (`SWAPDB`).
             let keyspace = batch.worker.node.keyspace;

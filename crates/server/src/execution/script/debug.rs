@@ -25,7 +25,6 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::conn::{Conn, DetachedConnection};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::worker::Worker;
-use crate::platform::clock::Ticks;
 use crate::services::acl::Account;
 
 /// What a client may say at once.
@@ -132,13 +131,7 @@ async fn converse(detached: Rc<DetachedConnection>, order: Order) {
     let mut scratch = worker.lend();
     conn.db = order.db;
     conn.set_protocol(order.protocol, &mut scratch.reply);
-    let mut batch = Batch {
-        worker,
-        conn: &mut conn,
-        scratch: &mut scratch,
-        admission: Admission::new(&worker.node),
-        last: Ticks::now(),
-    };
+    let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
     batch.conn.debug = Some(Debug::Open(Box::new(Console {
         input: detached.unread.clone(),
         detached: detached.clone(),

@@ -15,7 +15,7 @@ use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::platform::clock::{self, Ticks};
+use crate::platform::clock;
 use crate::services::clients::Client;
 
 /// Whether the command runs a script.
@@ -62,9 +62,7 @@ pub(crate) async fn replay(
     // Its text was in a part of the log that this node does not have.
     let is_missing = is_missing(&node, calls, argv);
     let mut lent = worker.lend();
-    let admission = Admission::of_log(&node);
-    let mut batch =
-        Batch { worker, conn: &mut conn, scratch: &mut lent, admission, last: Ticks::now() };
+    let mut batch = Batch::new(worker, &mut conn, &mut lent, Admission::of_log(&node));
     let (inside, held) = hold(worker, &[], true).await;
     let (mut inside, mut held) = (Some(inside), Some(held));
     run_queued(&mut batch, id, calls, argv, &mut held, &mut inside).await;
