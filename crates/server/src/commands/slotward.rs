@@ -228,31 +228,12 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             kind if kind == SeriesSearch::KIND.as_bytes() => {
                 questions::answer::<SeriesSearch>(call).await
             }
-            kind if kind == search::Search::KIND.as_bytes() => {
-                questions::answer::<search::Search>(call).await
-            }
-            kind if kind == search::Aggregate::KIND.as_bytes() => {
-                questions::answer::<search::Aggregate>(call).await
-            }
-            kind if kind == search::Hybrid::KIND.as_bytes() => {
-                questions::answer::<search::Hybrid>(call).await
-            }
-            kind if kind == search::Tags::KIND.as_bytes() => {
-                questions::answer::<search::Tags>(call).await
-            }
-            kind if kind == search::Info::KIND.as_bytes() => {
-                questions::answer::<search::Info>(call).await
-            }
-            kind if kind == search::Spelling::KIND.as_bytes() => {
-                questions::answer::<search::Spelling>(call).await
-            }
-            kind if kind == search::DropDocuments::KIND.as_bytes() => {
-                questions::answer::<search::DropDocuments>(call).await
-            }
             kind if kind == HasVersion::KIND.as_bytes() => {
                 questions::answer::<HasVersion>(call).await
             }
-            _ => Err(CmdError::text("ERR Such questions are not known here")),
+            _ => search::answer(call)
+                .await
+                .unwrap_or_else(|| Err(CmdError::text("ERR Such questions are not known here"))),
         }
     })
 }

@@ -13,10 +13,10 @@ use super::super::SearchIndex;
 use super::super::execution::{Looking, Spent, catch_up, refusal, rest};
 use super::lines::{self, Fields, Line, Lines, fields_of, loads_all};
 use super::profile::{self, Profile, Profiler};
+use super::questions::{self, Asked, Part};
 use super::settings::{check_time, client_defaults, defaults};
 use super::warnings::Warnings;
-use super::{cursors, find, questions};
-use crate::cluster::questions::ask_all;
+use super::{cursors, find};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Rows that go through the steps before others have their turns.
@@ -106,11 +106,11 @@ impl Pipeline {
 
 /// What a master has made of its documents for an `FT.AGGREGATE`: see [`Aggregation::into_part`].
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Share {
+pub(super) struct Share {
     /// How many rows it had before it cut some off.
     pub(super) total: u64,
     /// Rows, as [`Row::write`] has them.
-    #[serde(with = "questions::as_bytes")]
+    #[serde(with = "super::wire::bytes")]
     pub(super) rows: Vec<u8>,
     /// `LOAD *`: all fields of each row's document.
     pub(super) fields: Vec<Fields>,
@@ -155,24 +155,20 @@ async fn begin(
     Looking::new(index.clone(), run, &names, how, slots)
 }
 
-/// Takes the documents that this node has in these slots through the first steps.
-pub(super) async fn find_share(
-    call: &mut NodeCall<'_>,
-    index: &Arc<SearchIndex>,
-    words: Args<'_>,
-    slots: Option<&SlotRanges>,
-    is_profiled: bool,
-) -> Share {
-    let share = make_share(call, index, words, slots, is_profiled).await;
-    share.unwrap_or_else(|error| Share { error: Some(error.to_string()), ..Share::default() })
+impl Part for Share {
+    const KIND: &'static str = "steps";
+
+    /// Takes the documents that this node has in these slots through the first steps.
+    async fn find(call: &mut NodeCall<'_>, asked: Asked<'_>) -> Result<Share, CmdError> {
+        let share = make_share(call, asked).await;
+        Ok(share
+            .unwrap_or_else(|error| Share { error: Some(error.to_string()), ..Share::default() }))
+    }
 }
 
 async fn make_share(
     call: &mut NodeCall<'_>,
-    index: &Arc<SearchIndex>,
-    words: Args<'_>,
-    slots: Option<&SlotRanges>,
-    is_profiled: bool,
+    Asked { index, words, slots, is_profiled }: Asked<'_>,
 ) -> Result<Share, CmdError> {
     let (mut share, begun) = (Share::default(), Instant::now());
     let request = parse(call, index, words, &defaults(call))?;
@@ -244,9 +240,7 @@ pub(super) async fn run(
     let lines = Lines::new(&request, &index, call.live.data.string_bytes_max);
     let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
-        let words = questions::query(call, &index, words, is_profiled);
-        let mut shares =
-            ask_all(call, &questions::Aggregate(words.clone()), words.as_args()).await?;
+        let mut shares = questions::ask::<Share>(call, &index, words, is_profiled).await?;
         profiles.extend(shares.iter_mut().filter_map(|share| share.profile.take()));
         merge(call, request, lines, shares).await?
     } else {

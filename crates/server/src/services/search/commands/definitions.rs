@@ -15,10 +15,10 @@ use slotward_search::{Definition, Field, KeyType, SearchError};
 use super::super::copied::with_dot;
 use super::super::execution::refusal;
 use super::super::stored::Change;
-use super::questions::DropDocuments;
+use super::documents::Deleted;
+use super::questions;
 use super::{check_database, check_rights, find, no_index};
 use crate::cluster::control::{self, ClusterChange, change_common};
-use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
@@ -149,8 +149,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
     let name = call.arg(1).to_vec();
     let index = call.node.search.find(&name).ok_or_else(|| no_index(&name))?;
     if with_documents {
-        let words: OwnedArgs = [&*index.name].into_iter().collect();
-        ask_all(call, &DropDocuments(index.name.clone()), words.as_args()).await?;
+        questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
     if control::shares_functions(&node) {

@@ -2,16 +2,17 @@
 //!
 //! Replicas and files get them as `HSET` and `DEL`.
 
+use serde::{Deserialize, Serialize};
 use slotward_commands::{CmdError, EventClass};
 use slotward_keyspace::{Db, DbIndex};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
 use slotward_types::slot_of;
 
-use super::super::SearchIndex;
 use super::super::copied::Sources;
 use super::super::execution::{catch_up, refusal};
 use super::find;
+use super::questions::{Asked, Part};
 use crate::cluster::questions::is_served;
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -76,22 +77,30 @@ fn may_write(
     request.allows(definition, &document).map_err(refusal)
 }
 
-/// Deletes the documents that an index has in the slots that are served here.
-pub(super) async fn delete_documents(
-    call: &mut NodeCall<'_>,
-    index: &SearchIndex,
-) -> CommandResult {
-    catch_up(call, index).await;
-    let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
-    for (number, key) in keys.iter().enumerate() {
-        if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
-            delete(call, key).await?;
+/// A node has deleted its documents of an index.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Deleted;
+
+impl Part for Deleted {
+    const KIND: &'static str = "drop-documents";
+
+    /// Deletes the documents in the slots that are served here.
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, .. }: Asked<'_>,
+    ) -> Result<Deleted, CmdError> {
+        catch_up(call, index).await;
+        let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
+        for (number, key) in keys.iter().enumerate() {
+            if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
+                delete(call, key).await?;
+            }
+            if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
+                tokio::task::yield_now().await;
+            }
         }
-        if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
-            tokio::task::yield_now().await;
-        }
+        Ok(Deleted)
     }
-    Ok(())
 }
 
 /// `FT.DEL name key`

@@ -3,9 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
+use slotward_commands::CmdError;
 use slotward_search::{Failures, Sizes};
 
 use super::super::SearchIndex;
+use super::super::execution::catch_up;
+use super::questions::{Asked, Part};
+use crate::execution::call::NodeCall;
 use crate::node::Node;
 
 /// The sizes that `FT.INFO` tells, in its order.
@@ -31,7 +35,7 @@ fn bytes(sizes: &Sizes, keys: usize) -> [usize; SIZES.len()] {
 
 /// The figures of an index.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Figures {
+pub(super) struct Figures {
     /// Who tells them, in a cluster.
     node: String,
     pub(super) documents: u64,
@@ -63,6 +67,18 @@ impl Unfit {
     fn add(&mut self, other: Unfit) {
         self.count += other.count;
         self.last = self.last.take().or(other.last);
+    }
+}
+
+impl Part for Figures {
+    const KIND: &'static str = "index-info";
+
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, .. }: Asked<'_>,
+    ) -> Result<Figures, CmdError> {
+        catch_up(call, index).await;
+        Ok(Figures::of(call.node, index))
     }
 }
 

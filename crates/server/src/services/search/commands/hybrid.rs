@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, Reply};
@@ -15,19 +16,20 @@ use super::super::execution::{read, refusal, source_of};
 use super::super::shown::{content, value_at};
 use super::aggregate::Pipeline;
 use super::lines::{self, Line, Lines};
+use super::questions::{self, Asked, Part};
 use super::search::{self, Hit};
 use super::settings::{check_time, defaults};
 use super::warnings::Warnings;
-use super::{find, profile, questions};
-use crate::cluster::questions::ask_all;
+use super::{find, profile, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// What replies call the two searches.
 const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
 
 /// What the search by words and the search by a vector have found.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct Both {
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Both {
+    #[serde(with = "wire::candidates")]
     pub(super) found: [Vec<Candidate>; 2],
     pub(super) warnings: [Warnings; 2],
 }
@@ -48,8 +50,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     let mut request = parse(call, &index.definition(), words)?;
     let mut both = Both::default();
     if call.live.settings.cluster_enabled {
-        let words = questions::words(call, &index, words);
-        for share in ask_all(call, &questions::Hybrid(words.clone()), words.as_args()).await? {
+        for share in questions::ask::<Both>(call, &index, words, false).await? {
             for (at, found) in share.found.into_iter().enumerate() {
                 both.found[at].extend(found);
                 both.warnings[at].add(share.warnings[at]);
@@ -91,15 +92,16 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Finds what this node has in these slots.
-pub(super) async fn find_share(
-    call: &mut NodeCall<'_>,
-    index: &Arc<SearchIndex>,
-    words: Args<'_>,
-    slots: Option<&SlotRanges>,
-) -> Result<Both, CmdError> {
-    let request = parse(call, &index.definition(), words)?;
-    look(call, index, &request, slots).await
+impl Part for Both {
+    const KIND: &'static str = "hybrid";
+
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, slots, .. }: Asked<'_>,
+    ) -> Result<Both, CmdError> {
+        let request = parse(call, &index.definition(), words)?;
+        look(call, index, &request, slots).await
+    }
 }
 
 async fn look(

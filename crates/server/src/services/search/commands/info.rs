@@ -8,7 +8,6 @@ use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgo
 use super::super::execution::catch_up;
 use super::figures::{Figures, SIZES, Unfit};
 use super::{find, questions};
-use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// What Redis tells of the process that collects its garbage. Here there is none: indexes sweep as they go.
@@ -78,8 +77,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     // A transaction or a script cannot wait for other nodes.
     let figures = if call.live.settings.cluster_enabled && call.held.is_none() {
-        let words = questions::words(call, &index, call.argv.from(2));
-        Figures::sum(ask_all(call, &questions::Info(words.clone()), words.as_args()).await?)
+        Figures::sum(questions::ask(call, &index, call.argv.from(2), false).await?)
     } else {
         catch_up(call, &index).await;
         Figures::of(call.node, &index)

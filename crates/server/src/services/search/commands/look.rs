@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
 use slotward_search::{Dialect, FieldKind, SearchRequest};
 
 use super::super::SearchIndex;
 use super::super::execution::{catch_up, read, refusal};
 use super::super::shown::content;
+use super::find;
+use super::questions::{self, Asked, Part};
 use super::settings::defaults;
-use super::{find, questions};
-use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// `FT.EXPLAIN name query …`
@@ -75,11 +76,28 @@ pub(super) async fn tag_values(call: &mut NodeCall<'_>) -> CommandResult {
         Some(FieldKind::Tag(_)) => {}
         Some(_) => return Err(CmdError::text("Not a tag field")),
     }
-    let argv = call.argv.from(2);
-    let words = questions::words(call, &index, argv);
-    let shares = ask_all(call, &questions::Tags(words.clone()), words.as_args()).await?;
-    let tags: BTreeSet<Vec<u8>> = shares.into_iter().collect();
+    let shares = questions::ask(call, &index, call.argv.from(2), false).await?;
+    let tags: BTreeSet<Vec<u8>> = shares.into_iter().flat_map(|Tags(tags)| tags).collect();
     call.reply.set(tags.len());
     tags.iter().for_each(|tag| call.reply.bulk(tag));
     Ok(())
+}
+
+/// The tags that a field has on one node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Tags(Vec<Vec<u8>>);
+
+impl Part for Tags {
+    const KIND: &'static str = "tags";
+
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, .. }: Asked<'_>,
+    ) -> Result<Tags, CmdError> {
+        let field = words.get(0).ok_or(CmdError::Syntax)?;
+        catch_up(call, index).await;
+        Ok(Tags(index.look(|content| {
+            content.index.tags(field).into_iter().flatten().map(<[u8]>::to_vec).collect()
+        })))
+    }
 }

@@ -18,6 +18,7 @@ mod spelling;
 mod summary;
 mod synonyms;
 pub(super) mod warnings;
+mod wire;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,407 +1,135 @@
 //! Search in a cluster: each master finds its share, and the node that was asked puts the shares together.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs};
-use slotward_search::{Candidate, Value};
 
 use super::super::SearchIndex;
-use super::super::execution::catch_up;
-use super::aggregate::{self, Share};
-use super::documents::delete_documents;
+use super::aggregate::Share;
+use super::documents::Deleted;
 use super::figures::Figures;
-use super::hybrid::{self, Both};
-use super::lines::Fields;
-use super::profile::Profile;
-use super::search::{self, Found, Hit};
-use super::spelling::{self, Checked};
-use super::warnings::Warnings;
-use crate::cluster::questions::{Answer, Question, served_of};
-use crate::execution::call::NodeCall;
-use crate::node::Node;
+use super::hybrid::Both;
+use super::look::Tags;
+use super::search::Found;
+use super::spelling::Checked;
+use crate::cluster::questions::{self, Answer, Question, ask_all, served_of};
+use crate::execution::call::{CommandResult, NodeCall};
 
-/// An `FT.SEARCH`: the version of the definitions, the index's name, whether it is profiled, the query and its options.
-pub(crate) struct Search(pub(super) OwnedArgs);
+/// One master's share of the answer to a command about an index.
+pub(super) trait Part: Serialize + DeserializeOwned {
+    /// The name of its kind in `SLOTWARD ASK`.
+    const KIND: &'static str;
 
-/// The same for an `FT.AGGREGATE`.
-pub(crate) struct Aggregate(pub(super) OwnedArgs);
-
-/// An `FT.HYBRID`: the version of the definitions, the index's name, and the command's other words.
-pub(crate) struct Hybrid(pub(super) OwnedArgs);
-
-/// The same for the tags of a field.
-pub(crate) struct Tags(pub(super) OwnedArgs);
-
-/// The same for an `FT.SPELLCHECK`.
-pub(crate) struct Spelling(pub(super) OwnedArgs);
-
-/// The same for an `FT.INFO`.
-pub(crate) struct Info(pub(super) OwnedArgs);
-
-/// The documents of an index are to be deleted.
-pub(crate) struct DropDocuments(pub(super) Box<[u8]>);
-
-/// A question that starts with what this node knows of the definitions.
-pub(super) fn words(call: &NodeCall<'_>, index: &SearchIndex, words: Args<'_>) -> OwnedArgs {
-    let version = call.node.search.cluster_version().to_string();
-    [version.as_bytes(), &index.name].into_iter().chain(words.iter()).collect()
+    /// Finds it on this node.
+    async fn find(call: &mut NodeCall<'_>, asked: Asked<'_>) -> Result<Self, CmdError>;
 }
 
-/// The same for a query that may be profiled.
-pub(super) fn query(
-    call: &NodeCall<'_>,
+/// What a master is asked.
+pub(super) struct Asked<'a> {
+    pub(super) index: &'a Arc<SearchIndex>,
+    /// The command's words behind the index.
+    pub(super) words: Args<'a>,
+    /// The slots that count. Elsewhere than in a cluster all keys do, and need not be looked at.
+    pub(super) slots: Option<&'a SlotRanges>,
+    pub(super) is_profiled: bool,
+}
+
+/// The shares of all masters, or that of this node if it is in no cluster.
+pub(super) async fn ask<P: Part>(
+    call: &mut NodeCall<'_>,
     index: &SearchIndex,
-    query: Args<'_>,
+    words: Args<'_>,
     is_profiled: bool,
-) -> OwnedArgs {
+) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
     let how: &[u8] = if is_profiled { PROFILED } else { b"plain" };
-    [version.as_bytes(), &index.name, how].into_iter().chain(query.iter()).collect()
+    let head: [&[u8]; HEAD] = [version.as_bytes(), &index.name, how];
+    let question = OfIndex(head.into_iter().chain(words.iter()).collect(), PhantomData);
+    ask_all(call, &question, question.0.as_args()).await
 }
 
+/// Answers `SLOTWARD ASK`, if it is about an index.
+pub(crate) async fn answer(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    macro_rules! one_of {
+        ($($part:ty),*) => {$(
+            if call.arg(2) == <$part>::KIND.as_bytes() {
+                return Some(questions::answer::<OfIndex<$part>>(call).await);
+            }
+        )*};
+    }
+    one_of!(Found, Share, Both, Tags, Checked, Figures, Deleted);
+    None
+}
+
+/// The version of the definitions, the index's name, whether it is profiled; then the words of the command.
+struct OfIndex<P>(OwnedArgs, PhantomData<P>);
+
+const HEAD: usize = 3;
 const PROFILED: &[u8] = b"profiled";
 
-/// The words of a question, of which there are so many at least.
-fn at_least(count: usize, words: Args<'_>) -> Result<OwnedArgs, CmdError> {
-    if words.len() < count { Err(CmdError::Syntax) } else { Ok(words.into()) }
-}
-
-/// The index that a question is about, if the definitions here are as new as those of the node that asks. If not, it
-/// asks again.
-fn index_of(call: &NodeCall<'_>, words: Args<'_>) -> Option<Arc<SearchIndex>> {
-    let version = slotward_commands::parse_integer(words.get(0)?)?;
-    call.node
-        .search
-        .find(words.get(1)?)
-        .filter(|_| call.node.search.cluster_version() >= version as u64)
-}
-
-/// An answer about all these slots, or about none: documents are counted together, so the slots must have been served
-/// all the time.
-fn settle<P>(node: &Node, served: SlotRanges, part: P) -> Answer<P> {
-    if served_of(node, &served) != served {
-        return nothing();
-    }
-    Answer { slots: served, parts: vec![part] }
-}
-
-/// Elsewhere than in a cluster all keys are served, and need not be looked at.
-fn only<'s>(node: &Node, served: &'s SlotRanges) -> Option<&'s SlotRanges> {
-    node.is_cluster().then_some(served)
-}
-
-fn nothing<P>() -> Answer<P> {
-    Answer { slots: SlotRanges::new(), parts: Vec::new() }
-}
-
-impl Question for Search {
-    const KIND: &'static str = "search";
-    type Part = Found;
-
-    fn parse(words: Args<'_>) -> Result<Search, CmdError> {
-        at_least(3, words).map(Search)
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<Found>, CmdError> {
-        let words = self.0.as_args();
-        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
-        let node = call.node.clone();
-        let served = served_of(&node, slots);
-        let only = only(&node, &served);
-        let found =
-            search::find_share(call, &index, words.from(3), only, words[2] == *PROFILED).await?;
-        Ok(settle(&node, served, found))
-    }
-
-    fn encode(parts: &[Found]) -> Vec<u8> {
-        let hit = |hit: &Hit| {
-            let fields: Vec<_> = hit.fields.iter().map(|(name, text)| (&**name, text)).collect();
-            let sort = hit.sort.as_ref().map(sent);
-            postcard::to_allocvec(&(
-                &*hit.key,
-                hit.score,
-                sort,
-                &hit.payload,
-                hit.distance,
-                &hit.explanation,
-                fields,
-            ))
-            .expect("plain data")
-        };
-        let parts = parts.iter().map(|part| {
-            let hits: Vec<Vec<u8>> = part.hits.iter().map(hit).collect();
-            (part.total, part.warnings, &part.profiles, hits)
-        });
-        let parts: Vec<_> = parts.collect();
-        postcard::to_allocvec(&parts).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Found>> {
-        type SentHit =
-            (Vec<u8>, f64, Option<Sent>, Option<Vec<u8>>, Option<f64>, Option<Vec<u8>>, Fields);
-        let hit = |bytes: Vec<u8>| {
-            let (key, score, sort, payload, distance, explanation, fields): SentHit =
-                postcard::from_bytes(&bytes).ok()?;
-            let fields = fields.into_iter().map(|(name, text)| (name.into(), text)).collect();
-            let sort = sort.map(received);
-            Some(Hit { key: key.into(), score, sort, payload, distance, explanation, fields })
-        };
-        type SentFound = (u64, Warnings, Vec<Profile>, Vec<Vec<u8>>);
-        let parts: Vec<SentFound> = postcard::from_bytes(bytes).ok()?;
-        let part = |(total, warnings, profiles, hits): SentFound| {
-            let hits = hits.into_iter().map(hit).collect::<Option<_>>()?;
-            Some(Found { total, hits, warnings, profiles })
-        };
-        parts.into_iter().map(part).collect()
-    }
-}
-
-impl Question for Aggregate {
-    const KIND: &'static str = "steps";
-    type Part = Share;
-
-    fn parse(words: Args<'_>) -> Result<Aggregate, CmdError> {
-        at_least(3, words).map(Aggregate)
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<Share>, CmdError> {
-        let words = self.0.as_args();
-        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
-        let node = call.node.clone();
-        let served = served_of(&node, slots);
-        let only = only(&node, &served);
-        let share =
-            aggregate::find_share(call, &index, words.from(3), only, words[2] == *PROFILED).await;
-        Ok(settle(&node, served, share))
-    }
-
-    fn encode(parts: &[Share]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Share>> {
-        postcard::from_bytes(bytes).ok()
-    }
-}
-
-/// Bytes that travel in one piece, not one by one.
-pub(super) mod as_bytes {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
-        out.serialize_bytes(bytes)
-    }
-
-    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(input: D) -> Result<Vec<u8>, D::Error> {
-        <&[u8]>::deserialize(input).map(<[u8]>::to_vec)
-    }
-}
-
-impl Question for Hybrid {
-    const KIND: &'static str = "hybrid";
-    type Part = Both;
-
-    fn parse(words: Args<'_>) -> Result<Hybrid, CmdError> {
-        Ok(Hybrid(words.into()))
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<Both>, CmdError> {
-        let words = self.0.as_args();
-        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
-        let node = call.node.clone();
-        let served = served_of(&node, slots);
-        let both = hybrid::find_share(call, &index, words.from(2), only(&node, &served)).await?;
-        Ok(settle(&node, served, both))
-    }
-
-    fn encode(parts: &[Both]) -> Vec<u8> {
-        let candidate = |one: &Candidate| -> SentCandidate {
-            (one.key.to_vec(), one.score, one.values.iter().map(sent).collect(), one.fields.clone())
-        };
-        let part = |part: &Both| -> SentBoth {
-            let found = part.found.each_ref().map(|found| found.iter().map(candidate).collect());
-            (found, part.warnings)
-        };
-        postcard::to_allocvec(&parts.iter().map(part).collect::<Vec<_>>()).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Both>> {
-        let candidate = |(key, score, values, fields): SentCandidate| {
-            let values = values.into_iter().map(received).collect();
-            Candidate { key: key.into(), score, values, fields }
-        };
-        let part = |(found, warnings): SentBoth| {
-            let found = found.map(|found| found.into_iter().map(candidate).collect());
-            Both { found, warnings }
-        };
-        Some(postcard::from_bytes::<Vec<SentBoth>>(bytes).ok()?.into_iter().map(part).collect())
-    }
-}
-
-type SentCandidate = (Vec<u8>, f64, Vec<Sent>, Fields);
-type SentBoth = ([Vec<SentCandidate>; 2], [Warnings; 2]);
-
-impl Question for Tags {
-    const KIND: &'static str = "tags";
-    type Part = Vec<u8>;
-
-    fn parse(words: Args<'_>) -> Result<Tags, CmdError> {
-        at_least(3, words).map(Tags)
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<Vec<u8>>, CmdError> {
-        let words = self.0.as_args();
-        let Some(index) = index_of(call, words) else { return Ok(nothing()) };
-        let slots = served_of(call.node, slots);
-        catch_up(call, &index).await;
-        let parts = index.look(|content| {
-            let tags = content.index.tags(&words[2]).into_iter().flatten();
-            tags.map(<[u8]>::to_vec).collect()
-        });
-        Ok(Answer { slots, parts })
-    }
-
-    fn encode(parts: &[Vec<u8>]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
-        postcard::from_bytes(bytes).ok()
-    }
-}
-
-impl Question for Spelling {
-    const KIND: &'static str = "spelling";
-    type Part = Checked;
+impl<P: Part> Question for OfIndex<P> {
+    const KIND: &'static str = P::KIND;
+    type Part = P;
 
     fn parse(words: Args<'_>) -> Result<Self, CmdError> {
-        at_least(3, words).map(Self)
+        if words.len() < HEAD { Err(CmdError::Syntax) } else { Ok(Self(words.into(), PhantomData)) }
     }
 
     async fn look(
         &self,
         call: &mut NodeCall<'_>,
         slots: &SlotRanges,
-    ) -> Result<Answer<Self::Part>, CmdError> {
-        let words = self.0.as_args();
-        let slots = served_of(call.node, slots);
-        let Some(index) = index_of(call, words) else {
+    ) -> Result<Answer<P>, CmdError> {
+        let nothing = || Answer { slots: SlotRanges::new(), parts: Vec::new() };
+        let (words, node) = (self.0.as_args(), call.node.clone());
+        let version = slotward_commands::parse_integer(&words[0]).ok_or(CmdError::Syntax)?;
+        // Where the definitions are older than those of the node that asks, that asks again.
+        let is_current = node.search.cluster_version() >= version as u64;
+        let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
             return Ok(nothing());
         };
-        Ok(Answer { slots, parts: vec![spelling::check_here(call, &index, words.from(2)).await?] })
-    }
-
-    fn encode(parts: &[Self::Part]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Self::Part>> {
-        postcard::from_bytes(bytes).ok()
-    }
-}
-
-impl Question for Info {
-    const KIND: &'static str = "index-info";
-    type Part = Figures;
-
-    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
-        at_least(2, words).map(Self)
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<Self::Part>, CmdError> {
-        let words = self.0.as_args();
-        let slots = served_of(call.node, slots);
-        let Some(index) = index_of(call, words) else {
-            return Ok(nothing());
-        };
-        catch_up(call, &index).await;
-        Ok(Answer { slots, parts: vec![Figures::of(call.node, &index)] })
-    }
-
-    fn encode(parts: &[Self::Part]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("plain data")
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Vec<Self::Part>> {
-        postcard::from_bytes(bytes).ok()
-    }
-}
-
-impl Question for DropDocuments {
-    const KIND: &'static str = "drop-documents";
-    type Part = ();
-
-    fn parse(words: Args<'_>) -> Result<DropDocuments, CmdError> {
-        Ok(DropDocuments(words.get(0).ok_or(CmdError::Syntax)?.into()))
-    }
-
-    async fn look(
-        &self,
-        call: &mut NodeCall<'_>,
-        slots: &SlotRanges,
-    ) -> Result<Answer<()>, CmdError> {
-        let Some(index) = call.node.search.find(&self.0) else { return Ok(nothing()) };
-        let node = call.node.clone();
         let served = served_of(&node, slots);
-        delete_documents(call, &index).await?;
-        Ok(settle(&node, served, ()))
-    }
-
-    fn encode(_: &[()]) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn decode(_: &[u8]) -> Option<Vec<()>> {
-        Some(Vec::new())
-    }
-}
-
-/// A value on its way: none, a number, or a text.
-type Sent = Option<Result<f64, Vec<u8>>>;
-
-fn sent(value: &Value) -> Sent {
-    match value {
-        Value::Null => None,
-        Value::Number(number) => Some(Ok(*number)),
-        Value::Text(_) | Value::List(_) | Value::Matches(_) => {
-            Some(Err(value.bytes().into_owned()))
+        let asked = Asked {
+            index: &index,
+            words: words.from(HEAD),
+            slots: node.is_cluster().then_some(&served),
+            is_profiled: words[2] == *PROFILED,
+        };
+        let part = P::find(call, asked).await?;
+        // Documents are counted together, so all the slots must have been served all the time.
+        if served_of(&node, &served) != served {
+            return Ok(nothing());
         }
+        Ok(Answer { slots: served, parts: vec![part] })
     }
-}
 
-fn received(sent: Sent) -> Value {
-    match sent {
-        None => Value::Null,
-        Some(Ok(number)) => Value::Number(number),
-        Some(Err(text)) => Value::text(text),
+    fn encode(parts: &[P]) -> Vec<u8> {
+        postcard::to_allocvec(parts).expect("plain data")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Vec<P>> {
+        postcard::from_bytes(bytes).ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use slotward_search::{Candidate, Value};
+
+    use super::super::search::Hit;
+    use super::super::warnings::Warnings;
     use super::*;
+
+    fn assert_travels<P: Part + PartialEq + std::fmt::Debug>(part: P) {
+        let bytes = OfIndex::encode(std::slice::from_ref(&part));
+        assert_eq!(OfIndex::<P>::decode(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(OfIndex::decode(&bytes), Some(vec![part]));
+    }
 
     #[test]
     fn shares_travel_between_nodes() {
@@ -415,19 +143,18 @@ mod tests {
             fields: vec![(b"a"[..].into(), b"b".to_vec())],
         };
         let warnings = Warnings { is_truncated: true, ..Warnings::default() };
-        let found = Found { total: 7, hits: vec![hit], warnings, profiles: Vec::new() };
-        let bytes = Search::encode(std::slice::from_ref(&found));
-        assert_eq!(Search::decode(&bytes), Some(vec![found]));
-        assert_eq!(Search::decode(&bytes[1..]), None);
-        let share = Share {
+        assert_travels(Found { total: 7, hits: vec![hit], warnings, profiles: Vec::new() });
+        let fields = vec![(b"a".to_vec(), b"b".to_vec())];
+        assert_travels(Share {
             total: 2,
             rows: vec![0, 200, 7],
-            fields: vec![vec![(b"a".to_vec(), b"b".to_vec())]],
+            fields: vec![fields.clone()],
             warnings,
             profile: None,
             error: Some("why".to_owned()),
-        };
-        let bytes = Aggregate::encode(std::slice::from_ref(&share));
-        assert_eq!(Aggregate::decode(&bytes), Some(vec![share]));
+        });
+        let values = vec![Value::Null, Value::Number(1.5), Value::text("t")];
+        let candidate = Candidate { key: b"k"[..].into(), score: 2.0, values, fields };
+        assert_travels(Both { found: [vec![candidate], Vec::new()], warnings: [warnings; 2] });
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::ValueRef;
@@ -16,15 +17,15 @@ use super::super::SearchIndex;
 use super::super::execution::{Looking, Spent, catch_up, prepare_loads, read, refusal};
 use super::super::shown::{Shown, content, field_at, reply_expanded};
 use super::profile::{self, Profile, Profiler};
+use super::questions::{self, Asked, Part};
 use super::settings::{check_time, client_defaults, defaults};
 use super::warnings::Warnings;
-use super::{find, questions};
-use crate::cluster::questions::ask_all;
+use super::{find, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// What is found.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct Found {
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Found {
     /// How many documents fit.
     pub(super) total: u64,
     pub(super) hits: Vec<Hit>,
@@ -34,11 +35,12 @@ pub(crate) struct Found {
 }
 
 /// A document of the reply.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Hit {
     pub(super) key: Box<[u8]>,
     pub(super) score: f64,
     /// What the documents are sorted by, if not by scores.
+    #[serde(with = "wire::sort")]
     pub(super) sort: Option<Value>,
     pub(super) payload: Option<Vec<u8>>,
     /// How far its vector is from that of a `KNN`.
@@ -77,9 +79,7 @@ pub(super) async fn run(
     let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
     index.note_dialect(request.options.dialect);
     let found = if call.live.settings.cluster_enabled {
-        let words = questions::query(call, &index, words, is_profiled);
-        let shares = ask_all(call, &questions::Search(words.clone()), words.as_args()).await?;
-        merge(&request, shares)
+        merge(&request, questions::ask(call, &index, words, is_profiled).await?)
     } else {
         look(call, &index, (&definition, &request), None, is_profiled.then_some(begun)).await?
     };
@@ -89,25 +89,26 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Finds what this node has in these slots: as many documents as may be in the reply.
-pub(super) async fn find_share(
-    call: &mut NodeCall<'_>,
-    index: &Arc<SearchIndex>,
-    words: Args<'_>,
-    slots: Option<&SlotRanges>,
-    is_profiled: bool,
-) -> Result<Found, CmdError> {
-    let profiled_since = is_profiled.then(Instant::now);
-    let words: Vec<&[u8]> = words.iter().collect();
-    let (settings, definition) = (defaults(call), index.definition());
-    let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
-    match request.query.nearest_count() {
-        _ if request.count == 0 => {}
-        // Which of them are the nearest of all shows later.
-        Some(nearest) => (request.offset, request.count) = (0, nearest),
-        None => request.count += std::mem::take(&mut request.offset),
+impl Part for Found {
+    const KIND: &'static str = "search";
+
+    /// Finds as many documents as may be in the reply.
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, slots, is_profiled }: Asked<'_>,
+    ) -> Result<Found, CmdError> {
+        let profiled_since = is_profiled.then(Instant::now);
+        let words: Vec<&[u8]> = words.iter().collect();
+        let (settings, definition) = (defaults(call), index.definition());
+        let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
+        match request.query.nearest_count() {
+            _ if request.count == 0 => {}
+            // Which of them are the nearest of all shows later.
+            Some(nearest) => (request.offset, request.count) = (0, nearest),
+            None => request.count += std::mem::take(&mut request.offset),
+        }
+        look(call, index, (&definition, &request), slots, profiled_since).await
     }
-    look(call, index, (&definition, &request), slots, profiled_since).await
 }
 
 /// Puts the shares of all masters together.

@@ -7,9 +7,9 @@ use slotward_search::{Misspelled, SpellCheck};
 
 use super::super::SearchIndex;
 use super::super::execution::{catch_up, refusal, rest};
+use super::find;
+use super::questions::{self, Asked, Part};
 use super::settings::defaults;
-use super::{find, questions};
-use crate::cluster::questions::ask_all;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Words that are compared before other clients have their turn.
@@ -17,7 +17,7 @@ const STEPS: u32 = 4096;
 
 /// What one node finds wrong with a query.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Checked {
+pub(super) struct Checked {
     /// How many documents it has.
     documents: u64,
     /// Number, word and suggestions of each [`Misspelled`].
@@ -41,8 +41,7 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     let (index, words) = (find(call, call.arg(1))?, call.argv.from(2));
     let check = parse(call, &index, words)?;
     index.note_dialect(check.dialect);
-    let words = questions::words(call, &index, words);
-    let shares = ask_all(call, &questions::Spelling(words.clone()), words.as_args()).await?;
+    let shares = questions::ask::<Checked>(call, &index, words, false).await?;
     let documents = shares.iter().map(|share| share.documents).sum();
     let word = |(number, word, suggestions)| Misspelled { number, word, suggestions };
     let share = |one: Checked| (one.documents, one.words.into_iter().map(word).collect());
@@ -51,22 +50,25 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Checks against the words of this node.
-pub(super) async fn check_here(
-    call: &mut NodeCall<'_>,
-    index: &SearchIndex,
-    words: Args<'_>,
-) -> Result<Checked, CmdError> {
-    catch_up(call, index).await;
-    let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
-    while search
-        .with_dictionaries(|all| index.look(|content| check.step(&content.index, all, STEPS)))
-    {
-        rest(call).await;
+impl Part for Checked {
+    const KIND: &'static str = "spelling";
+
+    /// Checks against the words of this node.
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, .. }: Asked<'_>,
+    ) -> Result<Checked, CmdError> {
+        catch_up(call, index).await;
+        let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
+        while search
+            .with_dictionaries(|all| index.look(|content| check.step(&content.index, all, STEPS)))
+        {
+            rest(call).await;
+        }
+        let words = check.finish().into_iter().map(|one| (one.number, one.word, one.suggestions));
+        let documents = index.look(|content| content.index.len() as u64);
+        Ok(Checked { documents, words: words.collect() })
     }
-    let words = check.finish().into_iter().map(|one| (one.number, one.word, one.suggestions));
-    let documents = index.look(|content| content.index.len() as u64);
-    Ok(Checked { documents, words: words.collect() })
 }
 
 /// With the number of all documents, suggestions tell how many of them have a word, and not which part.

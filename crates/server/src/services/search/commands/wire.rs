@@ -1,0 +1,88 @@
+//! How those parts of a share travel between nodes that `serde` does not know.
+
+use slotward_search::Value;
+
+/// Bytes that travel in one piece, not one by one.
+pub(super) mod bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(input: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(input).map(<[u8]>::to_vec)
+    }
+}
+
+/// What a document is sorted by.
+pub(super) mod sort {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Value, received, sent};
+
+    #[allow(clippy::ref_option, reason = "serde passes the field")]
+    pub(crate) fn serialize<S: Serializer>(
+        sort: &Option<Value>,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
+        sort.as_ref().map(sent).serialize(out)
+    }
+
+    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(
+        input: D,
+    ) -> Result<Option<Value>, D::Error> {
+        Ok(Option::deserialize(input)?.map(received))
+    }
+}
+
+/// What the two searches of `FT.HYBRID` have found.
+pub(super) mod candidates {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use slotward_search::Candidate;
+
+    use super::super::lines::Fields;
+    use super::{Sent, received, sent};
+
+    type Found = [Vec<Candidate>; 2];
+
+    pub(crate) fn serialize<S: Serializer>(found: &Found, out: S) -> Result<S::Ok, S::Error> {
+        let all = found.each_ref().map(|found| {
+            let values = |one: &Candidate| one.values.iter().map(sent).collect::<Vec<_>>();
+            found
+                .iter()
+                .map(|one| (&one.key, one.score, values(one), &one.fields))
+                .collect::<Vec<_>>()
+        });
+        all.serialize(out)
+    }
+
+    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(input: D) -> Result<Found, D::Error> {
+        let candidate = |(key, score, values, fields): (Box<[u8]>, f64, Vec<Sent>, Fields)| {
+            Candidate { key, score, values: values.into_iter().map(received).collect(), fields }
+        };
+        let all = <[Vec<_>; 2]>::deserialize(input)?;
+        Ok(all.map(|found| found.into_iter().map(candidate).collect()))
+    }
+}
+
+/// A value on its way: none, a number, or a text.
+type Sent = Option<Result<f64, Vec<u8>>>;
+
+fn sent(value: &Value) -> Sent {
+    match value {
+        Value::Null => None,
+        Value::Number(number) => Some(Ok(*number)),
+        Value::Text(_) | Value::List(_) | Value::Matches(_) => {
+            Some(Err(value.bytes().into_owned()))
+        }
+    }
+}
+
+fn received(sent: Sent) -> Value {
+    match sent {
+        None => Value::Null,
+        Some(Ok(number)) => Value::Number(number),
+        Some(Err(text)) => Value::text(text),
+    }
+}
