@@ -711,3 +711,16 @@ def test_a_write_is_acknowledged_before_the_query_behind_it_runs(node: Process) 
     before = client.info("stats")["total_writes_processed"]
     pipe.execute()
     assert client.info("stats")["total_writes_processed"] - before > 50
+
+
+def test_synonyms_can_leave_older_documents_out(node: Process) -> None:
+    create(node)
+    # In one batch: the first document still waits to be indexed.
+    pipe = node.client().pipeline(transaction=False)
+    pipe.hset("book:1", "title", "baby")
+    pipe.execute_command("FT.SYNUPDATE", "books", "young", "SKIPINITIALSCAN", "child", "baby")
+    pipe.hset("book:2", "title", "baby")
+    pipe.execute()
+    assert found(node, "child") == ["book:2"]
+    node.call("FT.SYNUPDATE", "books", "young", "kid")
+    assert found(node, "child") == ["book:1", "book:2"]

@@ -24,11 +24,11 @@ pub(crate) struct Group {
 }
 
 impl Synonyms {
-    /// Adds words to a group.
+    /// Adds words to a group. Gives those that it did not have.
     ///
     /// # Errors
     /// When the group would have too many.
-    pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<(), SearchError> {
+    pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Box<str>>, SearchError> {
         let known = self.groups.get(group).cloned().unwrap_or_default();
         let mut all = BTreeSet::clone(&known);
         let mut lower = String::new();
@@ -40,11 +40,12 @@ impl Synonyms {
             let text = format!("A synonym group is limited to {GROUP_WORDS_MAX} words");
             return Err(SearchError::new(text));
         }
-        for word in all.difference(&known) {
+        let new: Vec<Box<str>> = all.difference(&known).cloned().collect();
+        for word in &new {
             self.of_words.entry(word.clone()).or_default().insert(group.into());
         }
         self.groups.insert(group.into(), all.into());
-        Ok(())
+        Ok(new)
     }
 
     /// Whether no word has any.

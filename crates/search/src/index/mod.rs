@@ -5,6 +5,7 @@ mod content;
 mod filter;
 mod linking;
 mod sizes;
+mod synonyms;
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -24,6 +25,7 @@ use content::{Content, read};
 pub(crate) use filter::Filter;
 pub use linking::{NewVector, VectorPlace};
 pub use sizes::Sizes;
+pub(crate) use synonyms::LateSynonyms;
 
 /// Documents that are gone and still in postings before a sweep begins, beside an eighth of the others.
 const GONE_MIN: u64 = 1024;
@@ -40,6 +42,7 @@ pub struct Index {
     pub(crate) fields: Vec<FieldIndex>,
     /// Of documents, since one has had some.
     pub(crate) payloads: Option<StringColumn>,
+    pub(crate) late_synonyms: LateSynonyms,
     /// What documents fulfil to be here.
     filter: Option<Filter>,
     seed: u64,
@@ -108,6 +111,7 @@ impl Index {
             documents: Documents::default(),
             fields: Vec::new(),
             payloads: None,
+            late_synonyms: LateSynonyms::default(),
             filter: None,
             seed,
             failures: Failures::default(),
@@ -130,14 +134,6 @@ impl Index {
         self.definition.extend(arguments)?;
         self.add_columns();
         Ok(())
-    }
-
-    /// Adds words to a group of synonyms. Queries that are read from now on find all of them.
-    ///
-    /// # Errors
-    /// When the group would have too many.
-    pub fn update_synonyms(&mut self, group: &[u8], words: &[&[u8]]) -> Result<(), SearchError> {
-        self.definition.synonyms.update(group, words)
     }
 
     /// Whether the definition wants this document.
@@ -209,6 +205,7 @@ impl Index {
         {
             Some(DocNumber(doc)) => {
                 self.documents.update(doc, locator, checked.score);
+                self.late_synonyms.note(doc);
                 doc
             }
             None => {
@@ -259,7 +256,9 @@ impl Index {
         self.text.add_terms(analysis, &self.definition);
         let frequency_max = analysis.frequency_max(self.definition.options);
         let weights = Weights { score: checked.score, length: analysis.length, frequency_max };
-        self.documents.add(locator, weights, checked.fingerprint)
+        let doc = self.documents.add(locator, weights, checked.fingerprint);
+        self.late_synonyms.note(doc);
+        doc
     }
 
     fn set_payload(&mut self, doc: u32, document: &impl Document) {

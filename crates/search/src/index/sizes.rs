@@ -41,7 +41,9 @@ impl Index {
     pub fn sizes(&self) -> Sizes {
         let (terms, postings) = self.text.heap_bytes();
         let mut sizes = Sizes {
-            documents: self.documents.heap_bytes() + vec_bytes(&self.fields),
+            documents: self.documents.heap_bytes()
+                + self.late_synonyms.heap_bytes()
+                + vec_bytes(&self.fields),
             terms,
             postings,
             texts: self.payloads.as_ref().map_or(0, StringColumn::heap_bytes),

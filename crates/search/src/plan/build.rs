@@ -97,13 +97,22 @@ impl<'i> Builder<'i> {
 
     /// Words that mean the same count like one.
     fn group(&self, group: &Group, fields: u128) -> Cursor<'i> {
-        let words = group.words.iter().map(|word| word.as_bytes());
-        let postings = |word: &[u8]| self.index.text.postings(TermKind::Word, word);
-        let found: Vec<_> = words.filter_map(postings).collect();
-        let with_one = found.iter().map(|postings| u64::from(postings.len())).sum();
+        let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
+        let found: Vec<_> =
+            group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
+        let with_one = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
         let rarity = Rarity::new(self.index.len(), with_one);
-        let cursor = |postings: &'i Postings| term_cursor(postings, fields, rarity);
-        Cursor::any(found.into_iter().map(cursor).collect(), 1.0)
+        let late = &self.index.late_synonyms;
+        let cursors = found.into_iter().map(|(word, postings)| {
+            let cursor = term_cursor(postings, fields, rarity);
+            let Some(update) = late.update_of(&group.name, word) else { return cursor };
+            // It is only asked about documents that have the word.
+            let older =
+                Cursor::new(CursorKind::Column(Source::Before(late, update), None), u64::MAX);
+            let newer = Cursor::new(CursorKind::Not(older.into()), u64::MAX);
+            Cursor::all(vec![cursor, newer], None)
+        });
+        Cursor::any(cursors.collect(), 1.0)
     }
 
     fn term(&self, kind: TermKind, term: &'i [u8], fields: u128) -> Cursor<'i> {

@@ -6,6 +6,7 @@ use roaring::bitmap::Iter;
 use super::positions::are_near;
 use super::score::Rarity;
 use crate::fields::{Area, GeoField, NumericField, Range};
+use crate::index::LateSynonyms;
 use crate::text::{Reader, TermKind};
 use crate::value::Value;
 
@@ -61,6 +62,8 @@ type Places = Vec<u32>;
 pub(super) enum Source<'i> {
     Numeric(&'i NumericField, Range),
     Geo(&'i GeoField, Area),
+    /// Documents that were written before an update of synonyms.
+    Before(&'i LateSynonyms, u32),
 }
 
 impl Source<'_> {
@@ -68,6 +71,7 @@ impl Source<'_> {
         match self {
             Source::Numeric(field, range) => field.fits(doc, range),
             Source::Geo(field, area) => field.fits(doc, area),
+            Source::Before(synonyms, update) => synonyms.is_before(doc, *update),
         }
     }
 
@@ -76,6 +80,7 @@ impl Source<'_> {
         match self {
             Source::Numeric(field, _) => field.end(),
             Source::Geo(field, _) => field.cells().end(),
+            Source::Before(..) => u32::MAX,
         }
     }
 }

@@ -239,10 +239,21 @@ impl Scoring {
                 term(reader.current().map_or(0, |entry| entry.posting.frequency), rarity)
             }
             Kind::Tag(_, rarity) | Kind::OneTag(_, rarity) => term(1, rarity),
+            Kind::All if name == "TFIDF" => {
+                format!("(TFIDF {value:.2} = Weight {weight:.2} * Frequency 1)")
+            }
             _ if parts.is_empty() => format!("({name} {value:.2} for a part without words)"),
             _ => {
                 let together = if weight == 0.0 { 0.0 } else { value / weight };
-                format!("(Weight {weight:.2} * total children {name} {together:.2})")
+                match self.scorer {
+                    Scorer::DisMax => {
+                        format!("{value:.2} = Weight {weight:.2} * children DISMAX {together:.2}")
+                    }
+                    Scorer::Tfidf | Scorer::TfidfDocNorm => {
+                        format!("(Weight {weight:.2} * total children TFIDF {together:.2})")
+                    }
+                    _ => format!("(Weight {weight:.2} * children BM25 {together:.2})"),
+                }
             }
         };
         lines.push(format!("{:depth$}{line}", ""));

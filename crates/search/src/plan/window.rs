@@ -54,9 +54,10 @@ impl Cursor<'_> {
                 cursors.iter().try_fold(1, |sum, cursor| Some(sum + cursor.parts()?))
             }
             Kind::Not(cursor) | Kind::Optional(cursor) => Some(1 + cursor.parts()?),
-            Kind::And(..) | Kind::First(..) | Kind::Near(_) | Kind::Column(Source::Geo(..), _) => {
-                None
-            }
+            Kind::And(..)
+            | Kind::First(..)
+            | Kind::Near(_)
+            | Kind::Column(Source::Geo(..) | Source::Before(..), _) => None,
             _ => Some(1),
         }
     }

@@ -235,7 +235,7 @@ impl Nearest {
             }
             _ => return Ok(false),
         };
-        if twice { Err(option_error("Parameter was specified twice")) } else { Ok(true) }
+        if twice { Err(said_twice()) } else { Ok(true) }
     }
 }
 
@@ -250,7 +250,9 @@ impl Within {
             self.distance_as = Some(value.into());
         } else if name.eq_ignore_ascii_case(b"epsilon") && !is_flat(options) {
             let epsilon = parse(value).filter(|epsilon: &f64| *epsilon > 0.0);
-            self.epsilon = Some(epsilon.ok_or_else(unfit)?);
+            if self.epsilon.replace(epsilon.ok_or_else(unfit)?).is_some() {
+                return Err(said_twice());
+            }
         } else {
             return Err(option_error("Invalid option"));
         }
@@ -261,6 +263,10 @@ impl Within {
 /// Whether there is no graph that could be told how to search.
 fn is_flat(options: Option<&VectorOptions>) -> bool {
     options.is_some_and(|options| options.algorithm == VectorAlgorithm::Flat)
+}
+
+fn said_twice() -> SearchError {
+    option_error("Parameter was specified twice")
 }
 
 fn unfit() -> SearchError {

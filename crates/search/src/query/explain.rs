@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Attributes, Expansion, Kind, Nearest, Node, Query, TagValue, Within};
+use super::{Attributes, Dialect, Expansion, Kind, Nearest, Node, Query, TagValue, Within};
 use crate::definition::{Definition, FieldKind};
 use crate::error::text;
 use crate::expand::Pattern;
@@ -13,6 +13,7 @@ const EMPTY: &str = "\"\"";
 /// Writes parts below each other.
 struct Writer<'q> {
     definition: &'q Definition,
+    dialect: Dialect,
     out: String,
     depth: usize,
 }
@@ -20,7 +21,7 @@ struct Writer<'q> {
 impl Query {
     /// How the query was understood, a part a line.
     pub fn explain(&self, definition: &Definition) -> String {
-        let mut writer = Writer { definition, out: String::new(), depth: 0 };
+        let mut writer = Writer { definition, dialect: self.dialect, out: String::new(), depth: 0 };
         match (&self.nearest, &self.root) {
             (None, None) => writer.line("<empty>"),
             (None, Some(root)) => writer.node(root),
@@ -76,6 +77,12 @@ impl Writer<'_> {
                 self.line("}");
             }
             Kind::Pattern(pattern) => self.line(&format!("{fields}{pattern}{attributes}")),
+            Kind::Phrase(nodes)
+                if self.dialect == Dialect::One
+                    && let [Node { kind: Kind::Word(word), .. }] = &nodes[..] =>
+            {
+                self.word(node, &fields, word);
+            }
             Kind::Phrase(nodes) => self.block(&format!("{fields}EXACT {{"), nodes, &close),
             Kind::And(nodes) => self.block(&format!("{fields}INTERSECT {{"), nodes, &close),
             Kind::Or(nodes) => self.block(&format!("{fields}UNION {{"), nodes, &close),

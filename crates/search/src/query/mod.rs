@@ -107,6 +107,7 @@ pub struct Query {
     /// The language of its stems.
     pub(crate) language: Language,
     pub(crate) patterns: PatternLimits,
+    dialect: Dialect,
 }
 
 impl Query {

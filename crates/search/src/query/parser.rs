@@ -75,8 +75,8 @@ impl Query {
         {
             Expander::new(definition, options.language).expand(root, None)?;
         }
-        let QueryOptions { slop, in_order, language, patterns, .. } = *options;
-        let query = Query { root, nearest, slop, in_order, language, patterns };
+        let QueryOptions { slop, in_order, language, patterns, dialect, .. } = *options;
+        let query = Query { root, nearest, slop, in_order, language, patterns, dialect };
         query.check_distance_names()?;
         Ok(query)
     }

@@ -197,8 +197,8 @@ fn synonyms_are_found() {
     for (number, text) in texts.iter().enumerate() {
         bench.set(&number.to_string(), &format!("t={text}")).unwrap();
     }
-    bench.index.update_synonyms(b"g1", &[b"boy", b"Child"]).unwrap();
-    bench.index.update_synonyms(b"g2", &[b"child", b"offspring"]).unwrap();
+    bench.index.update_synonyms(b"g1", &[b"boy", b"Child"], true).unwrap();
+    bench.index.update_synonyms(b"g2", &[b"child", b"offspring"], true).unwrap();
     for (query, want) in [
         ("boy", "3 0:4.0000 1:2.0000 4:2.0000"),
         ("child", "3 1:3.0000 0:2.0000 2:2.0000"),
@@ -210,6 +210,28 @@ fn synonyms_are_found() {
     ] {
         assert_eq!(bench.search(query, Scorer::Tfidf, 1000).unwrap(), want, "{query}");
     }
+}
+
+#[test]
+fn late_synonyms_hold_for_what_is_written_later() {
+    let mut bench = Bench::new("SCHEMA t TEXT");
+    let assert_found = |bench: &Bench, want: &str| {
+        for budget in [1, 100_000] {
+            let found = bench.search("child", Scorer::DocScore, budget).unwrap();
+            assert_eq!(found.replace(":1.0000", ""), want);
+        }
+    };
+    bench.set("old", "t=baby").unwrap();
+    bench.index.update_synonyms(b"g", &[b"child", b"boy"], false).unwrap();
+    bench.set("boy", "t=boy").unwrap();
+    bench.set("same", "t=baby").unwrap();
+    bench.index.update_synonyms(b"g", &[b"boy", b"baby"], false).unwrap();
+    bench.set("new", "t=baby").unwrap();
+    assert_found(&bench, "2 boy new");
+    bench.set("same", "t=baby").unwrap();
+    assert_found(&bench, "3 boy same new");
+    bench.index.update_synonyms(b"other", &[b"sea"], true).unwrap();
+    assert_found(&bench, "4 old boy same new");
 }
 
 #[test]

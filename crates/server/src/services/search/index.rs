@@ -112,11 +112,16 @@ impl SearchIndex {
         Ok(())
     }
 
-    /// Adds words to a group of synonyms.
-    pub(super) fn update_synonyms(&self, group: &[u8], words: &[&[u8]]) -> Result<(), SearchError> {
+    /// See [`Index::update_synonyms`].
+    pub(super) fn update_synonyms(
+        &self,
+        group: &[u8],
+        words: &[&[u8]],
+        for_all: bool,
+    ) -> Result<(), SearchError> {
         let _changing = self.changing.lock();
         let mut content = self.content.write();
-        content.index.update_synonyms(group, words)?;
+        content.index.update_synonyms(group, words, for_all)?;
         *self.definition.write() = Arc::new(content.index.definition().clone());
         Ok(())
     }

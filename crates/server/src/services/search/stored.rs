@@ -163,6 +163,8 @@ pub(crate) enum Change<'a> {
         name: &'a [u8],
         group: &'a [u8],
         words: &'a [&'a [u8]],
+        /// Also for the documents that there are. What is stored is always for all.
+        for_all: bool,
     },
     /// Words of a dictionary are added, or removed.
     Words {
@@ -197,7 +199,7 @@ impl StoredSearch {
                 index.for_each(|index| index.aliases.push(alias.to_vec()));
             }
             Change::Unalias(alias) => self.unalias(alias),
-            Change::Synonyms { name, group, words } => {
+            Change::Synonyms { name, group, words, .. } => {
                 let more = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
                 if let Some(index) = self.indexes.iter_mut().find(|index| index.name == name) {
                     index.synonyms.extend(more);
@@ -544,9 +546,9 @@ impl Search {
             Change::Unalias(alias) => {
                 self.catalog.write().aliases.remove(alias);
             }
-            Change::Synonyms { name, group, words } => {
+            Change::Synonyms { name, group, words, for_all } => {
                 if let Some(index) = self.find(name) {
-                    index.update_synonyms(group, words)?;
+                    index.update_synonyms(group, words, for_all)?;
                 }
             }
             Change::Words { name, words, adds } => {
@@ -596,7 +598,7 @@ impl Search {
             match self.find(&index.name).filter(is_same) {
                 Some(known) => {
                     for (word, group) in index.groups() {
-                        if let Err(error) = known.update_synonyms(group, &[word]) {
+                        if let Err(error) = known.update_synonyms(group, &[word], true) {
                             tracing::error!(%error, "a synonym of the cluster is not taken");
                         }
                     }

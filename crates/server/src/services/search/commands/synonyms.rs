@@ -2,22 +2,35 @@
 
 use slotward_commands::CmdError;
 
+use super::super::feed::Fed;
 use super::super::stored::Change;
 use super::definitions::change;
 use super::{find, no_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
+/// For so many stretches documents are indexed before an update that leaves them out.
+const STRETCHES_MAX: usize = 20;
+
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
 pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
     let index = call.node.search.find(&argv[1]).ok_or_else(|| no_index(&argv[1]))?;
-    // Queries look for all words of a group, so no document has to be read again.
-    let first = if call.is_word(3, "SKIPINITIALSCAN") { 4 } else { 3 };
+    let for_all = !call.is_word(3, "SKIPINITIALSCAN");
+    let first = if for_all { 3 } else { 4 };
     let words: Vec<&[u8]> = argv.from(first).iter().collect();
     if words.is_empty() {
         return Err(CmdError::WrongArgCount("ft.synupdate"));
     }
-    change(call, &Change::Synonyms { name: &index.name, group: &argv[2], words: &words })?;
+    if !for_all {
+        // What was written before is older than the synonyms. Nobody is served meanwhile, so a long queue counts as newer.
+        let search = &call.node.search;
+        for _ in 0..STRETCHES_MAX {
+            if search.feed(call.held.as_deref_mut(), search.now()) != Fed::More {
+                break;
+            }
+        }
+    }
+    change(call, &Change::Synonyms { name: &index.name, group: &argv[2], words: &words, for_all })?;
     call.reply.ok();
     Ok(())
 }
