@@ -9,6 +9,7 @@ Options: --documents N, --vectors N, --seconds N.
 import argparse
 import dataclasses
 import itertools
+import math
 import os
 import random
 import statistics
@@ -17,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,8 @@ RECALL = 0.92
 ROUNDS = 5
 # Commands that are sent before their replies are read.
 DEPTH = 100
+# Writes under an index and plain ones take turns after so many. Indexing wakes about ten times in a turn.
+TURN = 2500
 
 
 @dataclasses.dataclass
@@ -101,10 +104,11 @@ class Server:
         harness.eventually(lambda: int(self.process.client().ft(name).info()["indexing"]) == 0, "the index", 600)
         return self.memory() - before
 
-    def waits(self, commands: Sequence[Command], seconds: float) -> list[float]:
-        """Microseconds that a client waits for each reply. The commands are repeated for so long."""
-        waits, end = [], time.perf_counter() + seconds
-        for raw in itertools.cycle([encode(command) for command in commands]):
+    def waits(self, commands: Sequence[Command], seconds: float | None = None) -> list[float]:
+        """Microseconds that a client waits for each reply. The commands are sent once, or repeated for so long."""
+        raws = [encode(command) for command in commands]
+        waits, end = [], time.perf_counter() + (seconds or math.inf)
+        for raw in itertools.cycle(raws) if seconds else raws:
             begun = time.perf_counter()
             if begun > end:
                 break
@@ -133,17 +137,21 @@ def vectors(count: int) -> list[bytes]:
             for _ in range(count)]
 
 
-def writes(server: Server, docs: list[Command], seconds: float) -> list[Figure]:
+def writes(server: Server, docs: list[Command]) -> list[Figure]:
     """Leaves the documents under the index `all`."""
-    def wait(is_indexed: bool) -> float:
+    def ratios() -> Iterator[float]:
+        """Short turns, since the speed of a machine changes from second to second. Each writes new documents."""
         server.call("FLUSHALL")
-        if is_indexed:
-            server.index("all", *SCHEMA)
-        server.rest()
-        return statistics.median(server.waits(others, seconds / 4))
+        server.call("FT.CREATE", "some", "PREFIX", "1", "doc:", "SCHEMA", *SCHEMA)
+        for first in range(0, len(docs) // 2, TURN):
+            indexed = docs[first:first + TURN]
+            plain = [["HSET", f"not:{first + number}", *doc[2:]] for number, doc in enumerate(indexed)]
+            under_index = statistics.median(server.waits(indexed))
+            # Returns when all is indexed, so that none of that work slows the plain writes.
+            server.call("FT.INFO", "some")
+            yield under_index / statistics.median(server.waits(plain))
 
-    others = documents(len(docs) // 2, seed=3)
-    slower = statistics.median(wait(is_indexed=True) / wait(is_indexed=False) for _ in range(ROUNDS))
+    slower = statistics.median(ratio for _ in range(ROUNDS) for ratio in ratios())
     server.call("FLUSHALL")
     server.index("all", *SCHEMA)
     return [
@@ -259,7 +267,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder:
         for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
             server = Server(folder, *command)
-            sides.append([*writes(server, docs, options.seconds), *queries(server, docs),
+            sides.append([*writes(server, docs), *queries(server, docs),
                           *neighbours(server, options.seconds), *sizes(server, len(docs)),
                           *build(server, len(docs)), *graph(server, points[400:], points[:400])])
             server.process.kill()
