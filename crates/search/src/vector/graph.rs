@@ -98,12 +98,16 @@ impl Graph {
         }
     }
 
-    /// Asks the processor to fetch a row's links of the lowest layer.
+    /// Asks the processor to fetch a row's links, or the way to them.
     #[inline]
-    pub(super) fn prefetch_links(&self, row: u32) {
-        let links = self.base.row(row).as_ptr();
-        prefetch(links.cast());
-        prefetch(links.wrapping_add(self.links_max).cast());
+    pub(super) fn prefetch_links(&self, row: u32, layer: usize) {
+        if layer > 0 {
+            return prefetch((&raw const self.upper[row as usize]).cast());
+        }
+        let links = self.base.row(row);
+        for at in [0, self.links_max, 2 * self.links_max] {
+            prefetch(links.as_ptr().wrapping_add(at).cast());
+        }
     }
 
     fn level(&self, row: u32) -> usize {

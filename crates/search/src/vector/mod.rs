@@ -11,6 +11,7 @@ mod number;
 mod rows;
 mod search;
 mod space;
+mod sums;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,9 @@
-//! The kinds of numbers that vectors have, and sums over two vectors.
+//! The kinds of numbers that vectors have.
 #![allow(unsafe_code)]
 
 use slotward_types::widened;
 
-/// Sums that are kept side by side, so that the processor can add several at once.
-const LANES: usize = 32;
+use super::sums::{self, Float};
 
 /// A number of a vector.
 pub(super) trait Number: Copy + std::fmt::Debug + Send + Sync + 'static {
@@ -18,56 +17,37 @@ pub(super) trait Number: Copy + std::fmt::Debug + Send + Sync + 'static {
     fn square(a: &[Self], b: &[Self]) -> f64;
 }
 
-/// Defines the sums of [`Number`] for one type: each number is read as a float of this type, in which they are added.
-macro_rules! float_sums {
-    ($number:ty, $float:ty, $get:expr) => {
+/// Defines the sums of [`Number`] for a type by these functions, whose results have that type.
+macro_rules! sums {
+    ($number:ty, $sum:ty, $products:path, $squares:path) => {
         fn dot(a: &[$number], b: &[$number]) -> f64 {
-            float_sums!(@sum $number, $float, |a, b| $get(a) * $get(b));
+            widened! { fn sum(a: &[$number], b: &[$number]) -> $sum = $products; }
             sum(a, b).into()
         }
 
         fn square(a: &[$number], b: &[$number]) -> f64 {
-            float_sums!(@sum $number, $float, |a, b| {
-                let difference = $get(a) - $get(b);
-                difference * difference
-            });
+            widened! { fn sum(a: &[$number], b: &[$number]) -> $sum = $squares; }
             sum(a, b).into()
         }
     };
-    (@sum $number:ty, $float:ty, $step:expr) => {
-        widened! { fn sum(a: &[$number], b: &[$number]) -> $float = plain; }
+}
 
-        #[inline(always)]
-        fn plain(a: &[$number], b: &[$number]) -> $float {
-            let step: fn($number, $number) -> $float = $step;
-            let mut sums = [0 as $float; LANES];
-            let (a_whole, a_rest) = a.as_chunks::<LANES>();
-            let (b_whole, b_rest) = b.as_chunks::<LANES>();
-            for (a, b) in a_whole.iter().zip(b_whole) {
-                for lane in 0..LANES {
-                    sums[lane] += step(a[lane], b[lane]);
-                }
-            }
-            // Apart, so that the others can stay in registers.
-            if !a_rest.is_empty() {
-                let mut rest = [0 as $float; LANES];
-                for (rest, (a, b)) in rest.iter_mut().zip(a_rest.iter().zip(b_rest)) {
-                    *rest = step(*a, *b);
-                }
-                for lane in 0..LANES {
-                    sums[lane] += rest[lane];
-                }
-            }
-            let mut width = LANES / 2;
-            while width > 0 {
-                for lane in 0..width {
-                    sums[lane] += sums[lane + width];
-                }
-                width /= 2;
-            }
-            sums[0]
-        }
-    };
+impl Float for f32 {
+    type Wide = f32;
+
+    #[inline(always)]
+    fn get(self) -> f32 {
+        self
+    }
+}
+
+impl Float for f64 {
+    type Wide = f64;
+
+    #[inline(always)]
+    fn get(self) -> f64 {
+        self
+    }
 }
 
 impl Number for f32 {
@@ -83,7 +63,7 @@ impl Number for f32 {
         value as f32
     }
 
-    float_sums!(f32, f32, f32::from);
+    sums!(f32, f32, sums::products, sums::squares);
 }
 
 impl Number for f64 {
@@ -99,18 +79,21 @@ impl Number for f64 {
         value
     }
 
-    float_sums!(f64, f64, f64::from);
+    sums!(f64, f64, sums::products, sums::squares);
 }
 
 /// `FLOAT16`: 5 bits of exponent, 10 of fraction.
 #[derive(Debug, Clone, Copy)]
+#[repr(transparent)]
 pub(super) struct Half(u16);
 
 /// `BFLOAT16`: the upper half of a `FLOAT32`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Brief(u16);
 
-impl Half {
+impl Float for Half {
+    type Wide = f32;
+
     /// All three cases are computed and one is chosen, so that many numbers can be read at once.
     #[inline(always)]
     fn get(self) -> f32 {
@@ -121,6 +104,26 @@ impl Half {
         let tiny = (size.cast_signed() as f32 / 16_777_216.0).to_bits();
         let finite = if size < 0x0400 { tiny } else { normal };
         f32::from_bits(sign | if size < 0x7c00 { finite } else { infinite })
+    }
+}
+
+impl Half {
+    #[inline(always)]
+    fn products(a: &[Half], b: &[Half]) -> f32 {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(sum) = sums::f16c::products(a, b) {
+            return sum;
+        }
+        sums::products(a, b)
+    }
+
+    #[inline(always)]
+    fn squares(a: &[Half], b: &[Half]) -> f32 {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(sum) = sums::f16c::squares(a, b) {
+            return sum;
+        }
+        sums::squares(a, b)
     }
 
     fn new(value: f32) -> Half {
@@ -141,12 +144,16 @@ impl Half {
     }
 }
 
-impl Brief {
+impl Float for Brief {
+    type Wide = f32;
+
     #[inline(always)]
     fn get(self) -> f32 {
         f32::from_bits(u32::from(self.0) << 16)
     }
+}
 
+impl Brief {
     fn new(value: f32) -> Brief {
         let bits = value.to_bits();
         if value.is_nan() {
@@ -157,7 +164,7 @@ impl Brief {
 }
 
 macro_rules! short_number {
-    ($name:ident) => {
+    ($name:ident, $products:path, $squares:path) => {
         impl Number for $name {
             fn read(bytes: &[u8]) -> Vec<$name> {
                 bytes
@@ -176,15 +183,15 @@ macro_rules! short_number {
                 $name::new(value as f32)
             }
 
-            float_sums!($name, f32, $name::get);
+            sums!($name, f32, $products, $squares);
         }
     };
 }
 
-short_number!(Half);
-short_number!(Brief);
+short_number!(Half, Half::products, Half::squares);
+short_number!(Brief, sums::products, sums::squares);
 
-/// `INT8` and `UINT8`. Sums are exact: 32,768 squares of 255 fit into 31 bits.
+/// `INT8` and `UINT8`.
 macro_rules! byte_number {
     ($name:ident) => {
         impl Number for $name {
@@ -200,24 +207,7 @@ macro_rules! byte_number {
                 value as $name
             }
 
-            fn dot(a: &[$name], b: &[$name]) -> f64 {
-                byte_number!(@sum $name, |a, b| i32::from(a) * i32::from(b));
-                sum(a, b).into()
-            }
-
-            fn square(a: &[$name], b: &[$name]) -> f64 {
-                byte_number!(@sum $name, |a, b| i32::from(a - b) * i32::from(a - b));
-                sum(a, b).into()
-            }
-        }
-    };
-    (@sum $name:ident, $step:expr) => {
-        widened! { fn sum(a: &[$name], b: &[$name]) -> i32 = plain; }
-
-        #[inline(always)]
-        fn plain(a: &[$name], b: &[$name]) -> i32 {
-            let step: fn(i16, i16) -> i32 = $step;
-            a.iter().zip(b).map(|(a, b)| step((*a).into(), (*b).into())).sum()
+            sums!($name, i32, sums::byte_products, sums::byte_squares);
         }
     };
 }
@@ -244,6 +234,17 @@ mod tests {
         assert!(Half(0x7c01).get().is_nan());
         assert_eq!(Half(0x3555).get(), 0.333_251_95);
         assert_eq!((Half::new(1.0 / 3.0).0, Half::new(70_000.0).0), (0x3555, 0x7c00));
+    }
+
+    #[test]
+    fn halves_have_the_same_sums_on_every_processor() {
+        let finite: Vec<Half> =
+            (0..=u16::MAX).map(Half).filter(|half| half.get().is_finite()).collect();
+        for pair in finite.chunks_exact(2 * 75) {
+            let (a, b) = pair.split_at(75);
+            assert_eq!(Half::dot(a, b), f64::from(sums::products(a, b)));
+            assert_eq!(Half::square(a, b), f64::from(sums::squares(a, b)));
+        }
     }
 
     #[test]

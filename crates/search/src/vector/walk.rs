@@ -44,16 +44,21 @@ impl<'w> Walk<'w> {
     ) -> Vec<Near> {
         let mut candidates = Candidates::new(keep);
         // The latest are the nearest, and spare the others a place.
-        self.met.iter().rev().for_each(|near| candidates.offer(*near, &mut accept));
+        for near in self.met.iter().rev() {
+            if candidates.offer(*near, &mut accept) {
+                self.graph.prefetch_links(near.row, layer);
+            }
+        }
         let (new, nears) = (&mut self.new, &mut self.nears);
         while let Some(from) = candidates.next().filter(|_| self.looks > 0) {
-            if let Some(likely) = candidates.peek().filter(|_| layer == 0) {
-                self.graph.prefetch_links(likely);
-            }
             self.visited.add_new(self.graph.links(from, layer), new);
             self.looks = self.looks.saturating_sub(new.len());
             self.target.distances(new, nears);
-            nears.iter().for_each(|near| candidates.offer(*near, &mut accept));
+            for near in &*nears {
+                if candidates.offer(*near, &mut accept) {
+                    self.graph.prefetch_links(near.row, layer);
+                }
+            }
             if layer > 0 {
                 self.met.extend_from_slice(nears);
             }
@@ -78,16 +83,16 @@ impl Candidates {
         Candidates { keep: keep.max(1), best, open, bound: Rank(u128::MAX) }
     }
 
-    /// A row that is not accepted may still lead to some that are.
+    /// Says whether its links may be followed. A row that is not accepted may still lead to some that are.
     #[inline(always)]
-    fn offer(&mut self, near: Near, accept: &mut impl FnMut(u32) -> bool) {
+    fn offer(&mut self, near: Near, accept: &mut impl FnMut(u32) -> bool) -> bool {
         let rank = Rank::from(near);
         if rank > self.bound {
-            return;
+            return false;
         }
         self.open.push(Reverse(rank));
         if !accept(near.row) {
-            return;
+            return true;
         }
         if self.best.len() < self.keep {
             self.best.push(rank);
@@ -97,6 +102,7 @@ impl Candidates {
         if self.best.len() == self.keep {
             self.bound = *self.best.peek().expect("some are kept");
         }
+        true
     }
 
     /// The nearest row whose links were not followed, if they can lead to a better one.
@@ -104,12 +110,6 @@ impl Candidates {
     fn next(&mut self) -> Option<u32> {
         let Reverse(rank) = self.open.pop()?;
         (rank <= self.bound).then(|| Near::from(rank).row)
-    }
-
-    /// The row that comes next, unless a nearer one is offered before.
-    #[inline]
-    fn peek(&self) -> Option<u32> {
-        self.open.peek().map(|Reverse(rank)| Near::from(*rank).row)
     }
 
     fn into_nearest(self) -> Vec<Near> {
