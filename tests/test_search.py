@@ -724,3 +724,15 @@ def test_synonyms_can_leave_older_documents_out(node: Process) -> None:
     assert found(node, "child") == ["book:2"]
     node.call("FT.SYNUPDATE", "books", "young", "kid")
     assert found(node, "child") == ["book:1", "book:2"]
+
+
+def test_without_a_count_the_first_documents_will_do(node: Process) -> None:
+    create(node)
+    fill(node)
+    everything = node.call("FT.SEARCH", "books", "@price:[0 49]", "NOCONTENT", "LIMIT", "0", "300")
+    for words in (["WITHOUTCOUNT"], ["DIALECT", "4"]):
+        page = node.call("FT.SEARCH", "books", "@price:[0 49]", "NOCONTENT", "LIMIT", "2", "3", *words)
+        assert page == [5, *everything[3:6]]
+    for query in (["red"], ["*", "SORTBY", "price"], ["*", "WITHSCORES"], ["*", "LIMIT", "0", "0"], ["*", "WITHCOUNT"]):
+        counted = node.call("FT.SEARCH", "books", *query, "DIALECT", "3")
+        assert node.call("FT.SEARCH", "books", *query, "DIALECT", "4") == counted

@@ -33,7 +33,7 @@ fn places<'t>(text: &'t [u8], part: &'t [u8]) -> Box<dyn Iterator<Item = usize> 
 
 /// Whether a part is in a text.
 pub(crate) fn contains(text: &[u8], part: &[u8]) -> bool {
-    part.is_empty() || places(text, part).next().is_some()
+    memchr::memmem::find(text, part).is_some()
 }
 
 /// How often a part is in a text.

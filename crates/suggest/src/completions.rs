@@ -104,6 +104,19 @@ impl Text {
         self.written.as_deref().unwrap_or(self.lower.as_bytes())
     }
 
+    /// Its own score, less for each letter that is missing, and much less for one that is wrong.
+    fn score(&self, own: f32, typed: &str, mistakes: u32, prefix: &[u8]) -> f32 {
+        let [len, typed_len] = [&self.lower, typed].map(|text| text.chars().count());
+        let mistakes = (-2.0 * f64::from(mistakes)).exp() as f32;
+        // As in Redis, only the first half has to be the same.
+        let half = prefix.len() / 2;
+        if len == typed_len && self.written().get(..half) == prefix.get(..half) {
+            return EXACT * mistakes;
+        }
+        let missing = len.abs_diff(typed_len) as f32;
+        own * mistakes / (1.0 + missing).sqrt()
+    }
+
     /// What it takes in memory, with what is known of it.
     fn heap_bytes(&self, known: &Suggestion) -> usize {
         let more = [&self.written, &known.payload].into_iter().flatten();
@@ -231,20 +244,20 @@ impl Suggestions {
     fn beginning<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let [mut here, mut there] = [Best::new(request.count), Best::new(request.count)];
         let mut alike =
-            self.from(typed).take_while(|text| text.lower.starts_with(typed)).peekable();
+            self.from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
         // What was typed itself comes first, whatever its score is.
-        while let Some(text) = alike.next_if(|text| *text.lower == *typed) {
-            here.add(self.score(text, typed, 0, request.prefix), text);
-            there.add(self.score(text, typed, 0, request.prefix), text);
+        while let Some((text, own)) = alike.next_if(|(text, _)| *text.lower == *typed) {
+            here.add(text.score(own, typed, 0, request.prefix), text);
+            there.add(text.score(own, typed, 0, request.prefix), text);
         }
         for (Reverse(Score(score)), text) in &self.by_score {
-            let Some(next) = alike.next() else { return here };
-            here.add(self.score(next, typed, 0, request.prefix), next);
+            let Some((next, own)) = alike.next() else { return here };
+            here.add(next.score(own, typed, 0, request.prefix), next);
             if there.is_full_of(score.max(0.0)) {
                 return there;
             }
             if text.lower.len() > typed.len() && text.lower.starts_with(typed) {
-                there.add(self.score(text, typed, 0, request.prefix), text);
+                there.add(text.score(*score, typed, 0, request.prefix), text);
             }
         }
         there
@@ -254,10 +267,10 @@ impl Suggestions {
     fn similar<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let mut best = Best::new(request.count);
         let mut texts = self.from("");
-        while let Some(text) = texts.next() {
+        while let Some((text, own)) = texts.next() {
             match mistakes_in_prefix(typed, &text.lower) {
                 Ok(Some(mistakes)) => {
-                    best.add(self.score(text, typed, mistakes, request.prefix), text);
+                    best.add(text.score(own, typed, mistakes, request.prefix), text);
                 }
                 Ok(None) => {}
                 // No text fits that begins with these bytes.
@@ -270,22 +283,10 @@ impl Suggestions {
         best
     }
 
-    fn from(&self, text: &str) -> Box<dyn Iterator<Item = &Arc<Text>> + '_> {
+    /// The texts from this one on, with their scores.
+    fn from<'s>(&'s self, text: &str) -> impl Iterator<Item = (&'s Text, f32)> + use<'s> {
         let first = Text { lower: text.into(), written: None };
-        Box::new(self.by_text.range(first..).map(|(text, _)| text))
-    }
-
-    /// A text's score, less for each letter that is missing, and much less for one that is wrong.
-    fn score(&self, text: &Text, typed: &str, mistakes: u32, prefix: &[u8]) -> f32 {
-        let [len, typed_len] = [&text.lower, typed].map(|text| text.chars().count());
-        let mistakes = (-2.0 * f64::from(mistakes)).exp() as f32;
-        // As in Redis, only the first half has to be the same.
-        let half = prefix.len() / 2;
-        if len == typed_len && text.written().get(..half) == prefix.get(..half) {
-            return EXACT * mistakes;
-        }
-        let missing = len.abs_diff(typed_len) as f32;
-        self.by_text[text].score * mistakes / (1.0 + missing).sqrt()
+        self.by_text.range(first..).map(|(text, known)| (&**text, known.score))
     }
 }
 

@@ -91,7 +91,27 @@ impl Language {
         Stemmer::new(self.row().2).stem(word).into()
     }
 
+    /// Whether the stem of a word is known to begin as the word does.
+    pub(crate) fn keeps_first_letter(self, word: &str) -> bool {
+        self == Language::English && word.starts_with(|first: char| first.is_ascii_alphanumeric())
+    }
+
     fn row(self) -> &'static (Language, &'static str, Algorithm) {
         LANGUAGES.iter().find(|(known, ..)| *known == self).expect("every language has a row")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_first_letter_that_is_said_to_stay_does(word in "[a-z0-9'é]{1,3}(|s|es|ies|ed|ied|eed|ing|ying|ly|ation)") {
+            let language = Language::English;
+            prop_assert!(!language.keeps_first_letter(&word) || language.stem(&word).starts_with(&word[..1]));
+        }
     }
 }

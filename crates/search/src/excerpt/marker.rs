@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use super::{Excerpts, parts};
 use crate::definition::{FieldKind, Language, TextOptions};
@@ -148,6 +149,18 @@ impl Marker {
         marks
     }
 
+    /// Whether a word may have one of the query's stems. To find its own takes longer than all the rest.
+    fn may_have_stem(&self, word: &str) -> bool {
+        let stems = &self.terms[TermKind::Stem as usize];
+        match word.get(..1).filter(|_| self.language.keeps_first_letter(word)) {
+            Some(first) => {
+                let next = stems.range::<str, _>((Bound::Included(first), Bound::Unbounded)).next();
+                next.is_some_and(|(stem, _)| stem.starts_with(first))
+            }
+            None => !stems.is_empty(),
+        }
+    }
+
     fn find(&self, word: &str, field: &TextOptions) -> Option<Wanted> {
         let counts = |wanted: &&Wanted| wanted.fields >> field.bit & 1 != 0;
         let term = |kind: TermKind, term: &str| {
@@ -160,7 +173,7 @@ impl Marker {
         };
         let has = |kind: TermKind| !self.terms[kind as usize].is_empty();
         let stem = || {
-            let stems = !field.no_stem && has(TermKind::Stem);
+            let stems = !field.no_stem && self.may_have_stem(word);
             stems.then(|| term(TermKind::Stem, &self.language.stem(word))).flatten()
         };
         let sounds = || {

@@ -15,10 +15,19 @@ pub(super) fn judge(word: &str, distance: u8, text: &[u8]) -> Verdict {
         // A client's dictionary keeps its words as they were written.
         letter.to_lowercase().for_each(|letter| mistakes.add(letter));
         if mistakes.least() > distance {
-            return Verdict::NoneWith(at + letter.len_utf8());
+            let bytes = at + letter.len_utf8() - 1;
+            return Verdict::NoneBefore { bytes, then: next_byte(word, text.as_bytes()[bytes]) };
         }
     }
     if mistakes.now() <= distance { Verdict::Fits } else { Verdict::No }
+}
+
+/// The next byte that may do better than the last one of a letter which was a mistake too many. Only a letter of the word
+/// can, and beyond ASCII any byte may belong to one.
+fn next_byte(word: &str, wrong: u8) -> u8 {
+    let letters = word.bytes().flat_map(|byte| [byte, byte.to_ascii_uppercase()]);
+    // UTF-8 has no byte 0xff.
+    letters.filter(|byte| *byte > wrong).fold((wrong + 1).max(0x80), u8::min)
 }
 
 #[cfg(test)]
@@ -39,7 +48,15 @@ mod tests {
             let verdict = judge(word, distance, text.as_bytes());
             assert_eq!(verdict == Verdict::Fits, fits, "{word} {text}");
         }
-        // Nothing that begins with "wo" is one letter away.
-        assert_eq!(judge("hello", 1, b"world"), Verdict::NoneWith(2));
+        // Behind "w", only a letter of the word is no second mistake.
+        for (text, bytes, then) in
+            [("wall", 1, b'e'), ("wAll", 1, b'E'), ("world", 1, 0x80), ("wäre", 2, 0xa5)]
+        {
+            assert_eq!(
+                judge("hello", 1, text.as_bytes()),
+                Verdict::NoneBefore { bytes, then },
+                "{text}"
+            );
+        }
     }
 }

@@ -25,8 +25,8 @@ pub(super) enum Verdict {
     Fits,
     /// It does not. The next one may.
     No,
-    /// No text fits that begins with this many bytes of it.
-    NoneWith(usize),
+    /// No other text fits before the one that has so many bytes of it, and then this one.
+    NoneBefore { bytes: usize, then: u8 },
 }
 
 impl Pattern {

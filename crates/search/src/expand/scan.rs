@@ -75,7 +75,8 @@ impl Scan {
         is_wanted: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) {
-        for (text, number) in dictionary.from(from) {
+        let (mut texts, mut next) = (dictionary.from(from), Vec::new());
+        while let Some((text, number)) = texts.next() {
             if !text.starts_with(self.pattern.prefix()) || self.found.len() == self.limit {
                 return;
             }
@@ -90,9 +91,10 @@ impl Scan {
                 }
                 Verdict::Fits => {}
                 Verdict::No => {}
-                Verdict::NoneWith(bytes) => {
-                    self.next = behind(&text[..bytes]).map_or(Next::End, Next::Text);
-                    return;
+                Verdict::NoneBefore { bytes, then } => {
+                    next.clear();
+                    next.extend(text[..bytes].iter().chain([&then]));
+                    texts.skip_to(&next);
                 }
             }
         }
@@ -121,14 +123,6 @@ impl Scan {
             }
         }
     }
-}
-
-/// The first text behind all that begin so.
-fn behind(prefix: &[u8]) -> Option<Box<[u8]>> {
-    let last = prefix.iter().rposition(|&byte| byte < 0xff)?;
-    let mut next = prefix[..=last].to_vec();
-    next[last] += 1;
-    Some(next.into())
 }
 
 #[cfg(test)]
@@ -160,6 +154,8 @@ mod tests {
             Pattern::Infix(b"rd77"[..].into()),
             Pattern::Wildcard(b"w?rd7?7"[..].into()),
             Pattern::Fuzzy("word777".into(), 1),
+            Pattern::Fuzzy("wärd77".into(), 2),
+            Pattern::Fuzzy("xyrd3".into(), 3),
         ] {
             let found = find(&pattern, false, u32::MAX, usize::MAX);
             let (dictionary, _) = dictionary();

@@ -3,7 +3,7 @@
 use roaring::RoaringBitmap;
 use roaring::bitmap::Iter;
 
-use super::positions::are_near;
+use super::positions::{Positions, are_near};
 use super::score::Rarity;
 use crate::fields::{Area, GeoField, NumericField, Range};
 use crate::index::LateSynonyms;
@@ -203,7 +203,7 @@ impl<'i> Cursor<'i> {
     }
 
     /// Adds where its words stand in the document at which it is. Says whether it has words or tags.
-    pub(super) fn positions(&self, doc: u32, out: &mut Vec<u32>) -> bool {
+    pub(super) fn positions(&self, doc: u32, out: &mut Positions) -> bool {
         if !self.is_at(doc) {
             return false;
         }
@@ -213,9 +213,11 @@ impl<'i> Cursor<'i> {
                 true
             }
             Kind::Tag(..) | Kind::OneTag(..) => true,
-            Kind::And(cursors, _) | Kind::Or(cursors, _) => {
-                let each = cursors.iter().map(|cursor| cursor.positions(doc, out));
-                each.fold(false, |any, one| any | one)
+            Kind::And(cursors, _) => {
+                cursors.iter().fold(false, |any, one| any | one.positions(doc, out))
+            }
+            Kind::Or(cursors, places) => {
+                all_at(cursors, places, doc).fold(false, |any, one| any | one.positions(doc, out))
             }
             Kind::First(cursors, places) => {
                 let first = first_at(cursors, places, doc);
@@ -272,14 +274,24 @@ impl<'i> Cursor<'i> {
     }
 }
 
-/// The first of these that stands at a document.
+/// Those of a union's cursors that stand at a document.
+#[inline]
+pub(super) fn all_at<'c, 'i>(
+    cursors: &'c [Cursor<'i>],
+    places: &'c [u32],
+    doc: u32,
+) -> impl Iterator<Item = &'c Cursor<'i>> + Clone {
+    let at = places.iter().zip(cursors).filter(move |(place, _)| **place == doc);
+    at.map(|(_, cursor)| cursor).filter(move |cursor| cursor.is_at(doc))
+}
+
+/// The first of them.
 pub(super) fn first_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
-    places: &[u32],
+    places: &'c [u32],
     doc: u32,
 ) -> Option<&'c Cursor<'i>> {
-    let at = places.iter().zip(cursors).filter(|(place, _)| **place == doc);
-    at.map(|(_, cursor)| cursor).find(|cursor| cursor.is_at(doc))
+    all_at(cursors, places, doc).next()
 }
 
 /// What a cursor knows of a document.

@@ -1,21 +1,32 @@
 //! How near the words of a query stand to each other in a document.
 
+use smallvec::SmallVec;
+
 use super::cursor::Cursor;
 
+/// Where the words of one part stand in a document. They are looked at for each one, and are nearly always few.
+pub(super) type Positions = SmallVec<[u32; 8]>;
+
 /// Where the words of each part stand, of those that have words. Groups of nothing but tags stand nowhere.
-fn all_positions(cursors: &[Cursor<'_>], doc: u32) -> Vec<Vec<u32>> {
-    let positions = |cursor: &Cursor<'_>| {
-        let mut out = Vec::new();
+fn all_positions<'c>(
+    cursors: impl Iterator<Item = &'c Cursor<'c>>,
+    doc: u32,
+) -> SmallVec<[Positions; 4]> {
+    let mut all = SmallVec::new();
+    for cursor in cursors {
+        let mut out = Positions::new();
         let has_terms = cursor.positions(doc, &mut out);
-        out.sort_unstable();
-        (!out.is_empty() || (has_terms && cursor.is_group())).then_some(out)
-    };
-    cursors.iter().filter_map(positions).collect()
+        if !out.is_empty() || (has_terms && cursor.is_group()) {
+            out.sort_unstable();
+            all.push(out);
+        }
+    }
+    all
 }
 
 /// Whether at some place at most so many other words stand between those of the query.
 pub(super) fn are_near(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
-    let mut positions = all_positions(cursors, doc);
+    let mut positions = all_positions(cursors.iter(), doc);
     positions.retain(|positions| !positions.is_empty());
     if positions.is_empty() {
         // Tags and numbers stand nowhere. Words without positions cannot be shown to be near.
@@ -25,9 +36,9 @@ pub(super) fn are_near(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bo
 }
 
 /// Whether each word can follow the one before it, with so many others between them in all.
-fn are_in_order(positions: &[Vec<u32>], slop: u32) -> bool {
+fn are_in_order(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
-    let mut next = vec![0; others.len()];
+    let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
     'start: for &start in first {
         let (mut last, mut between) = (start, 0);
         for (positions, next) in others.iter().zip(&mut next) {
@@ -48,8 +59,8 @@ fn are_in_order(positions: &[Vec<u32>], slop: u32) -> bool {
 }
 
 /// Whether some place has all words, in any order, with at most so many others between them.
-fn are_together(positions: &[Vec<u32>], slop: u32) -> bool {
-    let mut next = vec![0; positions.len()];
+fn are_together(positions: &[Positions], slop: u32) -> bool {
+    let mut next = SmallVec::<[usize; 4]>::from_elem(0, positions.len());
     if positions.is_empty() {
         return false;
     }
@@ -72,8 +83,8 @@ fn are_together(positions: &[Vec<u32>], slop: u32) -> bool {
 /// By how much a score is divided: words count more where they stand together.
 ///
 /// Each part is compared with the next one, as in Redis, so the order of the parts matters.
-pub(super) fn distance(cursors: &[Cursor<'_>], doc: u32) -> f64 {
-    let parts = cursors.iter().filter(|cursor| cursor.is_at(doc)).count();
+pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone, doc: u32) -> f64 {
+    let parts = cursors.clone().filter(|cursor| cursor.is_at(doc)).count();
     if parts < 2 {
         return 1.0;
     }
@@ -113,17 +124,19 @@ fn apart(a: &[u32], b: &[u32]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use smallvec::smallvec;
+
     use super::*;
 
     #[test]
     fn words_follow_each_other() {
-        let positions = [vec![1, 5, 9], vec![2, 7], vec![8, 11]];
+        let positions = [smallvec![1, 5, 9], smallvec![2, 7], smallvec![8, 11]];
         for (slop, in_order, together) in [(0, false, true), (1, true, true), (2, true, true)] {
             assert_eq!(are_in_order(&positions, slop), in_order, "{slop}");
             assert_eq!(are_together(&positions, slop), together, "{slop}");
         }
-        assert!(!are_in_order(&[vec![5], vec![5]], 9));
-        assert!(!are_together(&[vec![1], vec![9]], 6));
-        assert!(are_together(&[vec![1], vec![9]], 7));
+        assert!(!are_in_order(&[smallvec![5], smallvec![5]], 9));
+        assert!(!are_together(&[smallvec![1], smallvec![9]], 6));
+        assert!(are_together(&[smallvec![1], smallvec![9]], 7));
     }
 }

@@ -1,6 +1,6 @@
 //! How well a document fits.
 
-use super::cursor::{Cursor, Kind, first_at};
+use super::cursor::{Cursor, Kind, all_at, first_at};
 use super::positions::distance;
 use crate::documents::{Documents, Weights};
 
@@ -82,7 +82,8 @@ pub(crate) fn rarity(documents: usize, with_term: u64) -> f64 {
 /// How far the words of the query stand from each other in a document.
 fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
     match &cursor.kind {
-        Kind::And(cursors, _) | Kind::Or(cursors, _) => distance(cursors, doc),
+        Kind::And(cursors, _) => distance(cursors.iter(), doc),
+        Kind::Or(cursors, places) => distance(all_at(cursors, places, doc), doc),
         _ => 1.0,
     }
 }
@@ -268,14 +269,7 @@ impl Scoring {
             return 0.0;
         }
         let weight = cursor.weight;
-        let each = |cursors: &[Cursor<'_>]| {
-            let words = cursors.iter().map(|cursor| self.words(cursor, doc, weights));
-            if matches!(self.scorer, Scorer::DisMax) && matches!(cursor.kind, Kind::Or(..)) {
-                words.fold(0.0, f64::max)
-            } else {
-                words.sum()
-            }
-        };
+        let words = |part: &Cursor<'_>| self.words(part, doc, weights);
         match &cursor.kind {
             Kind::Term(reader, _, rarity) => {
                 let frequency = reader.current().map_or(0, |entry| entry.posting.frequency);
@@ -284,7 +278,16 @@ impl Scoring {
             Kind::Tag(_, rarity) | Kind::OneTag(_, rarity) => {
                 self.term(1.0, *rarity, weight, weights)
             }
-            Kind::And(cursors, _) | Kind::Or(cursors, _) => weight * each(cursors),
+            Kind::And(cursors, _) => weight * cursors.iter().map(words).sum::<f64>(),
+            Kind::Or(cursors, places) => {
+                let each = all_at(cursors, places, doc).map(words);
+                weight
+                    * if self.scorer == Scorer::DisMax {
+                        each.fold(0.0, f64::max)
+                    } else {
+                        each.sum()
+                    }
+            }
             Kind::First(cursors, places) => {
                 let first = first_at(cursors, places, doc);
                 weight * first.map_or(0.0, |cursor| self.words(cursor, doc, weights))

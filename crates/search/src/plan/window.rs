@@ -20,6 +20,9 @@ const WORDS: usize = WINDOW as usize / 64;
 const SPARSE: u64 = 16;
 /// The most parts of such a query: each looks at every window.
 const PARTS_MAX: usize = 24;
+/// The same where many more fit: one by one, each document would look at every part.
+const DENSE: u64 = 4;
+const DENSE_PARTS_MAX: usize = 1024;
 /// Steps of a budget that a part takes for a window, beside those for its documents.
 const PART_STEPS: u32 = 24;
 
@@ -42,9 +45,11 @@ pub(crate) struct Window<'w> {
 impl Cursor<'_> {
     /// Whether to read in windows is possible, and worth it. `end` is one more than the last number.
     pub(crate) fn suits_windows(&self, scoring: Option<&Scoring>, end: u32) -> bool {
+        let fits_one_of = |count: u64| self.estimate.saturating_mul(count) >= end.into();
+        let parts_max = if fits_one_of(DENSE) { DENSE_PARTS_MAX } else { PARTS_MAX };
         scoring.is_none_or(Scoring::is_a_sum)
-            && self.estimate.saturating_mul(SPARSE) >= end.into()
-            && self.parts().is_some_and(|parts| parts <= PARTS_MAX)
+            && fits_one_of(SPARSE)
+            && self.parts().is_some_and(|parts| parts <= parts_max)
     }
 
     /// How many cursors it is made of. `None` if one of them has to look at single documents.
@@ -165,6 +170,9 @@ impl<'w> Window<'w> {
         rarity: Rarity,
         weight: f64,
     ) -> Marks {
+        if reader.seek(self.docs.start).is_none_or(|doc| doc >= self.docs.end) {
+            return [0; WORDS];
+        }
         let (mut found, mut count, mut steps) = ([(0, 0); WINDOW as usize], 0, 0);
         reader.each(self.docs.clone(), |posting| {
             found[count % WINDOW as usize] = (posting.doc, posting.frequency);
@@ -200,6 +208,9 @@ impl<'w> Window<'w> {
         if !inner.is_empty() {
             self.sums.resize(WINDOW as usize, 0.0);
             for ((sums, inner), word) in self.sums.chunks_mut(64).zip(inner.chunks(64)).zip(marks) {
+                if word == 0 {
+                    continue;
+                }
                 for (bit, (sum, inner)) in sums.iter_mut().zip(inner).enumerate() {
                     *sum += if word >> bit & 1 != 0 { weight * inner } else { 0.0 };
                 }

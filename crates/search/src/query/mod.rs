@@ -119,6 +119,11 @@ impl Query {
         names
     }
 
+    /// Whether words or a vector say which documents fit better than others.
+    pub(crate) fn is_ranked(&self) -> bool {
+        self.nearest.is_some() || self.root.as_ref().is_some_and(Node::has_words)
+    }
+
     /// Each distance has a name of its own.
     fn check_distance_names(&self) -> Result<(), SearchError> {
         let mut names = self.distance_names();
@@ -290,6 +295,15 @@ impl Node {
             }
             Kind::Not(node) | Kind::Optional(node) => node.distance_names(names),
             _ => {}
+        }
+    }
+
+    fn has_words(&self) -> bool {
+        match &self.kind {
+            Kind::Word(_) | Kind::Expanded(_) | Kind::Pattern(_) | Kind::Phrase(_) => true,
+            Kind::And(nodes) | Kind::Or(nodes) => nodes.iter().any(Node::has_words),
+            Kind::Not(node) | Kind::Optional(node) => node.has_words(),
+            _ => false,
         }
     }
 

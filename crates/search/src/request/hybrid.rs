@@ -224,6 +224,7 @@ fn plain_query(
 /// A search for so many keys.
 fn search(query: Query, options: RequestOptions, count: usize) -> SearchRequest {
     SearchRequest {
+        takes_first: false,
         query: query.into(),
         options: RequestOptions { no_content: true, ..options },
         returned: None,

@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
             b"VERBATIM" => &mut self.verbatim,
             b"NOSTOPWORDS" => &mut self.with_stop_words,
             b"INORDER" => &mut self.in_order,
-            // All documents are counted, with these words or without.
+            // An aggregation ends as soon as it has its rows, with these words or without.
             b"WITHCOUNT" | b"WITHOUTCOUNT" => &mut false,
             _ => return self.read_valued(arguments),
         };

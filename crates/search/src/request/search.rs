@@ -12,7 +12,7 @@ use crate::fields::{Circle, GeoUnit, Range};
 use crate::hits::Hits;
 use crate::index::Index;
 use crate::plan::Scorer;
-use crate::query::{Kind, Query};
+use crate::query::{Dialect, Kind, Query};
 use crate::run::Run;
 
 /// The most `FILTER` and `GEOFILTER`, as each document has to pass all.
@@ -35,6 +35,8 @@ pub struct SearchRequest {
     pub count: usize,
     /// `HIGHLIGHT` and `SUMMARIZE`
     pub excerpts: Excerpts,
+    /// `WITHOUTCOUNT`, where nothing says which documents are the best: the first ones will do.
+    pub(super) takes_first: bool,
 }
 
 /// A field of the reply.
@@ -89,7 +91,10 @@ impl SearchRequest {
         }
         let (offset, count) = words.limit.unwrap_or((0, 10));
         let count = count.min(settings.search_rows_max - offset);
+        let is_counted = words.is_counted.unwrap_or(options.dialect != Dialect::Four);
+        let is_ranked = words.sort_by.is_some() || options.with_scores || query.is_ranked();
         Ok(SearchRequest {
+            takes_first: !is_counted && !is_ranked && count > 0,
             query: query.into(),
             options,
             returned: words.returned,
@@ -113,10 +118,15 @@ impl SearchRequest {
         let names: Vec<&[u8]> = columns.iter().map(|name| &**name).collect();
         // Nobody sees the scores of sorted documents, unless he asks.
         let needs_scores = self.count > 0 && (self.sort_by.is_none() || self.options.with_scores);
-        let scorer = needs_scores.then_some(self.options.scorer);
+        let scorer = (needs_scores && !self.takes_first).then_some(self.options.scorer);
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
         self.options.payload.iter().for_each(|payload| run.set_payload(payload));
         run
+    }
+
+    /// After how many documents nobody need look for more, nor count them.
+    pub fn enough(&self) -> Option<u64> {
+        self.takes_first.then_some((self.offset + self.count) as u64)
     }
 
     /// What shows fields as `HIGHLIGHT` and `SUMMARIZE` want it, if they were given.
@@ -145,6 +155,7 @@ struct Words {
     returned: Option<Vec<Returned>>,
     sort_by: Option<SortBy>,
     limit: Option<(usize, usize)>,
+    is_counted: Option<bool>,
     excerpts: Excerpts,
 }
 
@@ -173,6 +184,10 @@ impl Words {
                 return Err(SearchError::new("SORTBY MAX is not supported by FT.SEARCH"));
             }
             self.sort_by = Some(SortBy { name, highest_first });
+        } else if arguments.has("WITHCOUNT") {
+            self.is_counted = Some(true);
+        } else if arguments.has("WITHOUTCOUNT") {
+            self.is_counted = Some(false);
         } else if arguments.has("ADDSCORES") {
             return Err(SearchError::new("ADDSCORES is not supported on FT.SEARCH"));
         } else if arguments.has("LIMIT") {

@@ -10,6 +10,7 @@ mod wkt;
 
 use rstar::primitives::{GeomWithData, Rectangle};
 use rstar::{Envelope, RTree};
+use smallvec::{SmallVec, smallvec};
 
 pub(crate) use field::{ShapeField, ShapeSearch};
 pub use surface::Surface;
@@ -54,6 +55,7 @@ impl Relation {
 
 /// Where an edge begins: its ring, and its place there.
 type EdgeAt = (usize, usize);
+type Edges = SmallVec<[EdgeAt; 8]>;
 type EdgeBox = GeomWithData<Rectangle<Point>, EdgeAt>;
 
 /// A point, or a polygon with its holes.
@@ -167,10 +169,18 @@ impl Shape {
     }
 
     /// Its edges that may touch this one.
-    fn edges_near(&self, edge: Edge) -> Vec<EdgeAt> {
+    fn edges_near(&self, edge: Edge) -> Edges {
         let Some(tree) = &self.tree else { return self.edges().collect() };
         let found = tree.locate_in_envelope_intersecting(self.surface.bounds(edge));
         found.map(|found| found.data).collect()
+    }
+
+    /// Whether one of its edges may reach into a box.
+    fn has_edges_in(&self, bounds: &Bounds) -> bool {
+        match &self.tree {
+            Some(tree) => tree.locate_in_envelope_intersecting(*bounds).next().is_some(),
+            None => self.edges().any(|at| self.surface.bounds(self.edge(at)).intersects(bounds)),
+        }
     }
 
     fn locate(&self, point: Point) -> Reach {
@@ -182,19 +192,31 @@ impl Shape {
         if near.into_iter().any(|at| self.surface.is_on(self.edge(at), point)) {
             return Reach { border: true, ..Reach::default() };
         }
+        self.side_of(point)
+    }
+
+    /// The same for a polygon, and a point that is not on its border.
+    fn side_of(&self, point: Point) -> Reach {
         let north = self.edges().filter(|at| self.surface.is_north_of(self.edge(*at), point));
         let inside = (north.count() % 2 == 1) != self.has_north_pole;
         Reach { inside, border: false, outside: !inside }
     }
 
+    /// Whether the borders of two polygons come near each other. Nearly always one is small, and they do not.
+    fn may_touch(&self, other: &Shape) -> bool {
+        other.has_edges_in(&self.bounds) && self.has_edges_in(&other.bounds)
+    }
+
     /// Where its border goes, seen from another polygon.
-    fn trace(&self, other: &Shape) -> Reach {
+    fn trace(&self, other: &Shape, may_touch: bool) -> Reach {
         let (surface, mut reach) = (self.surface, Reach::default());
-        for at in self.edges() {
+        for at in self.edges().filter(|(_, place)| may_touch || *place == 0) {
             let edge = self.edge(at);
             // A ring stays on one side until it touches the other border.
-            let (mut cuts, mut may_change) = (vec![edge.0, edge.1], at.1 == 0);
-            for near in other.edges_near(edge).into_iter().map(|near| other.edge(near)) {
+            let (mut cuts, mut may_change): (SmallVec<[Point; 4]>, _) =
+                (smallvec![edge.0, edge.1], at.1 == 0);
+            let near = if may_touch { other.edges_near(edge) } else { Edges::new() };
+            for near in near.into_iter().map(|near| other.edge(near)) {
                 if surface.cross(edge, near) {
                     return Reach { inside: true, border: true, outside: true };
                 }
@@ -209,7 +231,8 @@ impl Shape {
             }
             cuts.sort_by(|a, b| along(edge, *a).total_cmp(&along(edge, *b)));
             for piece in cuts.windows(2).filter(|piece| !is_same(piece[0], piece[1])) {
-                let there = other.locate(surface.middle((piece[0], piece[1])));
+                let middle = surface.middle((piece[0], piece[1]));
+                let there = if may_touch { other.locate(middle) } else { other.side_of(middle) };
                 reach.inside |= there.inside;
                 reach.outside |= there.outside;
             }
@@ -224,12 +247,13 @@ impl Shape {
         if other.point().is_some() {
             return false;
         }
-        let own = self.trace(other);
+        let may_touch = self.may_touch(other);
+        let own = self.trace(other, may_touch);
         if own.outside {
             return false;
         }
         // It may cover a hole of the other one, or fill one exactly.
-        let others = other.trace(self);
+        let others = other.trace(self, may_touch);
         !others.inside && (own.inside || !others.outside)
     }
 
@@ -239,8 +263,9 @@ impl Shape {
             (Some(point), _) => !other.locate(point).outside,
             (_, Some(point)) => !self.locate(point).outside,
             (None, None) => {
-                let own = self.trace(other);
-                own.inside || own.border || other.trace(self).inside
+                let may_touch = self.may_touch(other);
+                let own = self.trace(other, may_touch);
+                own.inside || own.border || other.trace(self, may_touch).inside
             }
         }
     }

@@ -44,7 +44,12 @@ fn length(a: Point) -> f64 {
 
 /// How far points may be from each other, or from an edge, and still touch.
 fn slack(points: &[Point]) -> f64 {
-    SAME * points.as_flattened().iter().fold(0.0, |most: f64, one| most.max(one.abs()))
+    // Not `max`, which takes long to look for what is no number.
+    SAME * points
+        .as_flattened()
+        .iter()
+        .map(|one| one.abs())
+        .fold(0.0, |most, one| if one > most { one } else { most })
 }
 
 pub(super) fn is_same(a: Point, b: Point) -> bool {

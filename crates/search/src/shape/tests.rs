@@ -116,3 +116,23 @@ fn a_search_rests_and_follows_changes() {
     assert_eq!(find(Relation::Contains), [59]);
     assert_eq!(find(Relation::Disjoint), (22..59).collect::<Vec<_>>());
 }
+
+#[test]
+fn all_boxes_of_a_grid_lie_to_each_other_as_their_sides_do() {
+    let sides: Vec<(u8, u8)> =
+        (0..4).flat_map(|from| (from + 1..5).map(move |to| (from, to))).collect();
+    let boxes: Vec<_> = sides.iter().flat_map(|x| sides.iter().map(|y| [*x, *y])).collect();
+    let text = |[(a, b), (c, d)]: [(u8, u8); 2]| {
+        format!("POLYGON(({a} {c}, {b} {c}, {b} {d}, {a} {d}, {a} {c}))")
+    };
+    for one in &boxes {
+        for other in &boxes {
+            let is_within =
+                one.iter().zip(other).all(|(one, other)| other.0 <= one.0 && one.1 <= other.1);
+            let intersects =
+                one.iter().zip(other).all(|(one, other)| other.0 <= one.1 && one.0 <= other.1);
+            let found = relate(&text(*one), &text(*other), Surface::Flat);
+            assert_eq!(found, (is_within, intersects), "{one:?} {other:?}");
+        }
+    }
+}

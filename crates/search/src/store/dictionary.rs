@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::sorted::Place;
 use super::{Interner, Sorted};
 
 /// An [`Interner`] that also knows the order of its texts, for those that begin alike.
@@ -60,13 +61,36 @@ impl Dictionary {
     }
 
     /// Texts from this one on, with their numbers.
-    pub(crate) fn from<'d>(&'d self, text: &[u8]) -> impl Iterator<Item = (&'d [u8], u32)> + 'd {
-        let place = self.order.find(|&other| self.texts.text(other) < text);
-        self.order.from(place).map(|number| (self.texts.text(number), number))
+    pub(crate) fn from(&self, text: &[u8]) -> Texts<'_> {
+        Texts { dictionary: self, place: self.order.find(|&other| self.text(other) < text) }
     }
 
     /// Bytes behind it.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.texts.heap_bytes() + self.order.heap_bytes()
+    }
+}
+
+/// Texts of a dictionary in order, with their numbers.
+pub(crate) struct Texts<'d> {
+    dictionary: &'d Dictionary,
+    place: Place,
+}
+
+impl Texts<'_> {
+    /// Leaves out those before a text that is behind all so far.
+    pub(crate) fn skip_to(&mut self, text: &[u8]) {
+        let Dictionary { texts, order } = self.dictionary;
+        self.place = order.find_from(self.place, |&other| texts.text(other) < text);
+    }
+}
+
+impl<'d> Iterator for Texts<'d> {
+    type Item = (&'d [u8], u32);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let number = self.dictionary.order.get(self.place)?;
+        self.place = self.dictionary.order.after(self.place);
+        Some((self.dictionary.text(number), number))
     }
 }

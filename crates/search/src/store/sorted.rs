@@ -45,8 +45,30 @@ impl<T: Copy> Sorted<T> {
         }
     }
 
+    /// The same, where all items before this place are known to be before it. It is quick if few others are.
+    pub(crate) fn find_from(&self, from: Place, is_before: impl Fn(&T) -> bool) -> Place {
+        let items = self.chunks.get(from.chunk).map_or(&[][..], |chunk| &chunk[from.index..]);
+        let (mut passed, mut step) = (0, 1);
+        while passed < items.len() {
+            let end = (passed + step).min(items.len());
+            if !is_before(&items[end - 1]) {
+                let index = from.index + passed + items[passed..end - 1].partition_point(is_before);
+                return Place { index, ..from };
+            }
+            (passed, step) = (end, step * 4);
+        }
+        self.find(is_before)
+    }
+
+    /// The place behind the item that is behind this one.
+    pub(crate) fn after(&self, Place { chunk, index }: Place) -> Place {
+        match index + 1 < self.chunks[chunk].len() {
+            true => Place { chunk, index: index + 1 },
+            false => Place { chunk: chunk + 1, index: 0 },
+        }
+    }
+
     /// The item behind this place.
-    #[cfg(test)]
     pub(crate) fn get(&self, place: Place) -> Option<T> {
         self.chunks.get(place.chunk)?.get(place.index).copied()
     }
@@ -181,6 +203,9 @@ mod tests {
             prop_assert_eq!(sorted.len(), model.len());
             prop_assert!(sorted.from(sorted.find(|_| false)).eq(model.iter().copied()));
             let middle = sorted.find(|&other| other < 1500);
+            for until in [1500, 1501, 1510, 1700, 2999, 3000] {
+                prop_assert_eq!(sorted.find_from(middle, |&other| other < until), sorted.find(|&other| other < until));
+            }
             prop_assert_eq!(sorted.rank(middle), model.range(..1500).count());
             prop_assert!(sorted.from(middle).eq(model.range(1500..).copied()));
             prop_assert_eq!(sorted.heap_bytes(), measured(&sorted));

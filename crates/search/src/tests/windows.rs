@@ -4,7 +4,7 @@ use super::*;
 
 const DOCUMENTS: u64 = 2300;
 
-const QUERIES: [&str; 14] = [
+const QUERIES: [&str; 15] = [
     "*",
     "red",
     "running",
@@ -19,6 +19,9 @@ const QUERIES: [&str; 14] = [
     "@n:[(10 (60] | sun",
     "@n:[(99 +inf] | @n:[-inf 30]",
     "red (@n:[7 7] | ismissing(@n))",
+    // More parts than a query may have that fits few documents.
+    "@t:red | @u:red | @t:sea | @u:sea | @t:sun | @u:sun | @t:runs | @u:runs | @t:running | @u:running \
+     | @g:{only} | @n:[1 1] | @n:[2 2] | @n:[3 3] | @n:[4 4] | @n:[5 5] | @n:[6 6] | @n:[7 7] | @n:[8 8] | (red sun)",
 ];
 
 fn mixed(number: u64) -> u64 {

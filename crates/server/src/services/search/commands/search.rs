@@ -121,6 +121,7 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
         found.profiles.extend(share.profiles);
         all.extend(share.hits);
     }
+    found.total = found.total.min(request.enough().unwrap_or(u64::MAX));
     if let Some(count) = request.query.nearest_count() {
         // Each master has found as many.
         let distance = |hit: &Hit| hit.distance.unwrap_or(f64::MAX);
@@ -165,11 +166,13 @@ pub(super) async fn look(
     let mut looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
     // The batch learns at once whether rows are wanted at all.
     hits.add(&mut batch);
-    while looking.step(call, &mut batch).await {
+    let (enough, mut has_more) = (request.enough().unwrap_or(u64::MAX), true);
+    while has_more && hits.total() < enough {
+        has_more = looking.step(call, &mut batch).await;
         hits.add(&mut batch);
     }
-    hits.add(&mut batch);
-    let mut found = Found { total: hits.total(), warnings: looking.warnings(), ..Found::default() };
+    let mut found =
+        Found { total: hits.total().min(enough), warnings: looking.warnings(), ..Found::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
     found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
