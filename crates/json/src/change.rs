@@ -135,9 +135,15 @@ impl Changes {
     }
 
     /// Adds a member to an object that has none with this name.
-    pub fn add_member(&mut self, document: &Document, object: Place, name: &str, packed: &[u8]) {
+    pub fn add_member(
+        &mut self,
+        document: &Document,
+        object: Place,
+        name: impl AsRef<[u8]>,
+        packed: &[u8],
+    ) {
         let begin = self.inserted.len();
-        value::push_string(&mut self.inserted, name.as_bytes());
+        value::push_string(&mut self.inserted, name.as_ref());
         self.extend(packed);
         let end = members(document, object).end();
         self.insert_at(object, end, begin, 1, depth(packed, 0));

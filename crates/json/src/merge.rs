@@ -6,6 +6,11 @@ use crate::members::Index;
 use crate::path::Place;
 use crate::value::{self, Value, ValueRef};
 
+/// Members of a patch that are looked for one by one. With more, the object is written anew.
+const LOOKED_FOR_MAX: usize = 16;
+/// So is a small object: that is one change, and several would copy the document.
+const REWRITTEN_BYTES_MAX: usize = 256;
+
 /// Merges a patch into the values at these places. Of two where one lies in the other, both get it.
 /// `text_bytes_max` is as for [`Changes::within`].
 ///
@@ -27,17 +32,39 @@ pub fn merge_at(
         let (inner, next) =
             behind.split_at(behind.partition_point(|place| (place.at as usize) < end));
         rest = next;
-        let merged = if inner.is_empty() {
-            merge(Some(value), patch)
-        } else {
-            let mut part = Document::from_packed(value.packed().to_vec());
-            let inner = inner.iter().map(|place| place.within(*outer)).collect();
-            merge_at(&mut part, inner, patch, text_bytes_max)?;
-            merge(Some(part.root()), patch)
-        };
-        changes.replace(document, *outer, &merged);
+        if inner.is_empty() {
+            note_changes(document, *outer, patch, &mut changes);
+            continue;
+        }
+        let mut part = Document::from_packed(value.packed().to_vec());
+        let inner = inner.iter().map(|place| place.within(*outer)).collect();
+        merge_at(&mut part, inner, patch, text_bytes_max)?;
+        changes.replace(document, *outer, &merge(Some(part.root()), patch));
     }
     changes.apply(document)
+}
+
+/// What a patch changes at a place. A small one leaves the other members of an object where they are.
+fn note_changes(document: &Document, place: Place, patch: Value<'_>, changes: &mut Changes) {
+    let target = document.at(place);
+    let (old, new) = match (target.get(), patch.get()) {
+        (ValueRef::Object(old), ValueRef::Object(new))
+            if target.size() > REWRITTEN_BYTES_MAX && new.len() <= LOOKED_FOR_MAX =>
+        {
+            (old, new)
+        }
+        _ => return changes.replace(document, place, &merge(Some(target), patch)),
+    };
+    for change in new {
+        let name = change.name.expect("members of objects have names");
+        let member = old.by_name(name).map(|member| Place::of(&member, place.at));
+        match (member, change.value.get()) {
+            (None, ValueRef::Null) => {}
+            (Some(member), ValueRef::Null) => changes.remove(document, member),
+            (None, _) => changes.add_member(document, place, name, &merge(None, change.value)),
+            (Some(member), _) => note_changes(document, member, change.value, changes),
+        }
+    }
 }
 
 /// The packed value that `target` becomes by `patch`. A patch that is `null` gives `null`: what it means

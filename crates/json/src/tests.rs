@@ -438,3 +438,25 @@ fn patches_merge() {
         assert_eq!(merged.to_text(), want.as_bytes());
     }
 }
+
+/// Objects whose members often have the same names.
+fn alike_objects() -> impl Strategy<Value = String> {
+    let leaf = prop_oneof![Just("null".to_owned()), Just("[1]".to_owned()), "\"x{0,200}\""];
+    leaf.prop_recursive(4, 40, 4, |inner| {
+        prop::collection::vec(("[a-d]", inner), 0..4).prop_map(|members| {
+            let members: Vec<_> =
+                members.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+            format!("{{{}}}", members.join(","))
+        })
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_patch_in_place_gives_what_a_new_value_would(target in alike_objects(), patch in alike_objects()) {
+        let [mut target, patch] = [target, patch].map(|text| Document::parse(&text).unwrap());
+        let want = Document::from_packed(crate::merge(Some(target.root()), patch.root()));
+        crate::merge_at(&mut target, vec![Place::ROOT], patch.root(), usize::MAX).unwrap();
+        prop_assert_eq!(target.to_text(), want.to_text());
+    }
+}
