@@ -25,6 +25,8 @@ const DENSE: u64 = 4;
 const DENSE_PARTS_MAX: usize = 1024;
 /// Steps of a budget that a part takes for a window, beside those for its documents.
 const PART_STEPS: u32 = 24;
+/// A term does nothing for the other documents. With more, a wide union would do little but begin each stretch anew.
+const TERM_STEPS: u32 = 4;
 
 /// A bit for each document of a window.
 pub(crate) type Marks = [u64; WORDS];
@@ -117,7 +119,7 @@ impl<'w> Window<'w> {
     /// windows are read later.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
         let (docs, weight, mut marks) = (self.docs.clone(), cursor.weight, [0; WORDS]);
-        self.steps += PART_STEPS;
+        self.steps += if matches!(cursor.kind, Kind::Term(..)) { TERM_STEPS } else { PART_STEPS };
         match &mut cursor.kind {
             Kind::Nothing => {}
             Kind::All => {
