@@ -166,12 +166,26 @@ BITPOS bits:one 1
 TS.RANGE even - +
 TS.RANGE even - + AGGREGATION avg 60000
 FT.SEARCH docs words
+FT.SEARCH docs words|text|number HIGHLIGHT SUMMARIZE
+FT.SEARCH docs "words,text" SCORER TFIDF
+FT.SEARCH docs %000000012345%
+FT.SEARCH docs *2345*
 FT.SEARCH docs @price:[0,30000] SORTBY price
 FT.SEARCH docs @shelf:{novels} RETURN 1 price
 FT.AGGREGATE docs * GROUPBY 1 @shelf REDUCE COUNT 0 REDUCE AVG 1 @price
 QUERIES
     # shellcheck disable=SC2016
     load -n 5000 FT.SEARCH vectors '*=>[KNN 10 @v $q]' PARAMS 2 q "$(vector 0)" DIALECT 2
+    # The same bytes as other numbers: each kind has sums of its own.
+    for kind in FLOAT32:128 FLOAT64:64 FLOAT16:256 BFLOAT16:256 INT8:512 UINT8:512; do
+        for metric in L2 COSINE; do
+            redis-cli -p "$port" FT.CREATE flat PREFIX 1 vector: SCHEMA v VECTOR FLAT 6 TYPE "${kind%:*}" \
+                DIM "${kind#*:}" DISTANCE_METRIC "$metric" >/dev/null
+            # shellcheck disable=SC2016
+            load -n 100 -c 1 FT.SEARCH flat '*=>[KNN 10 @v $q]' PARAMS 2 q "$(vector 0)" DIALECT 2
+            redis-cli -p "$port" FT.DROPINDEX flat >/dev/null
+        done
+    done
     set +f
     redis-cli -p "$port" bgsave >/dev/null
     redis-cli -p "$port" bgrewriteaof >/dev/null
