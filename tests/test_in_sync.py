@@ -85,6 +85,27 @@ def test_who_asked_waits_and_nobody_else(patient_group):
     eventually(lambda: waiting.call("SET", "new", "6") == Status(b"OK"), "the replica to answer")
 
 
+def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
+    master, replicas, _ = roles(patient_group)
+    master.call("CONFIG", "SET", "insync-timeout", 300)
+    master.call("FT.CREATE", "index", "SCHEMA", "word", "TAG")
+    search = ["FT.SEARCH", "index", "*"]
+    pipelines = [[["KEYS", "*"]], [["SCAN", 0]], [["DBSIZE"]], [["RANDOMKEY"]], [["MEMORY", "USAGE", "new"]],
+                 [["TS.QUERYINDEX", "a=b"]], [search], [search, search], [["MULTI"], search, ["EXEC"]],
+                 [["EVAL", "return redis.call('KEYS', '*')", 0]]]
+    readers = [in_sync(master) for _ in pipelines]
+    assert readers[0].call("SET", "old", "1") == Status(b"OK")
+    replicas[0].signal(signal.SIGSTOP)
+    try:
+        master.call("HSET", "new", "word", "some")
+        for reader, commands in zip(readers, pipelines):
+            reader.send(b"".join(map(encode, commands)))
+        last = [[reader.read() for _ in commands][-1] for reader, commands in zip(readers, pipelines)]
+        assert [commands for commands, reply in zip(pipelines, last) if UNCONFIRMED not in str(reply)] == []
+    finally:
+        replicas[0].signal(signal.SIGCONT)
+
+
 def test_a_replica_that_hangs_leaves_the_set(master_and_replicas):
     master, replicas, group = master_and_replicas
     connection = in_sync(master)

@@ -308,6 +308,12 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
+    /// Whether the command reads data or changes them.
+    #[inline]
+    pub const fn is_of_data(self) -> bool {
+        self.has(Flags::READ) || self.has(Flags::WRITE)
+    }
+
     /// The names on the wire, in `COMMAND INFO`'s order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Flags::NAMED.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)

@@ -315,6 +315,9 @@ pub(crate) async fn answer<Q: Question>(call: &mut NodeCall<'_>) -> CommandResul
     let slots = parse_slots(call.arg(4)).ok_or(CmdError::Syntax)?;
     let question = Q::parse(call.argv.from(5))?;
     let answer = question.look(call, &slots).await?;
+    if !answer.slots.is_empty() {
+        call.conn.tell_of_all(call.word);
+    }
     call.reply.array(2);
     call.reply.bulk(answer.slots.to_string().as_bytes());
     call.reply.bulk(&Q::encode(&answer.parts));

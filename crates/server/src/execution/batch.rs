@@ -311,7 +311,7 @@ impl<'b> Batch<'b> {
                 (now.since(queries.since) as f64) < QUERIES_MICROS * clock::ticks_per_micro();
             is_recent && queries.bytes == bytes && bytes <= REPLY_BYTES_HELD
         };
-        if self.queries.is_some_and(may_wait) {
+        if self.queries.is_some_and(may_wait) && !self.conn.awaits_set {
             // As after a write, nothing is owed: a master that hands over does not wait for queries.
             return writing::write(self.worker, stream, self.conn, &[], Moment::Immediately).await;
         }

@@ -186,6 +186,14 @@ impl Conn {
         self.reply_offset = self.reply_offset.max(end.unwrap_or(ALL));
     }
 
+    /// Notes that a command which may wait has told of any data, in this role. What was noted before it began has
+    /// left with the replies of that time. In the other mode such a reply may outlast the role.
+    pub(crate) fn tell_of_all(&mut self, word: RoleWord) {
+        if self.awaits_set {
+            self.guard(word);
+        }
+    }
+
     /// What the in-sync set has to hold before the replies made so far may leave, if it does not yet.
     #[inline]
     pub(crate) fn awaited_offset(&mut self, node: &Node) -> Option<ReplOffset> {

@@ -16,7 +16,7 @@ impl ExecutionContext<'_> {
         handler: Handler,
         argv: Args<'_>,
     ) -> Flow {
-        let of_data = info.flags.has(Flags::READ) || info.flags.has(Flags::WRITE);
+        let of_data = info.flags.is_of_data();
         let pause = &self.node.pause;
         let paused = if of_data { pause.of_data() } else { pause.now() };
         if let Some(wait) = Self::waits(paused, info.flags) {

@@ -67,14 +67,17 @@ pub(crate) async fn wait(
             let mut is_done = exclusive_at_once(batch, buffer, index, id).await;
             if !is_done {
                 // It may take long; what was asked before it is answered now.
-                let is_query = batch.worker.node.commands.info(id).flags.has(Flags::READ);
-                match is_query {
+                let flags = batch.worker.node.commands.info(id).flags;
+                match flags.has(Flags::READ) {
                     true => batch.flush_before_query(stream).await?,
                     false => batch.flush(stream).await?,
                 }
                 batch.renew()?;
                 is_done = node_command(batch, buffer, index, id).await;
                 batch.note_query();
+                if flags.is_of_data() {
+                    batch.conn.tell_of_all(batch.admission.word);
+                }
             }
             // It may have changed anything (`SWAPDB`).
             let keyspace = batch.worker.node.keyspace;
@@ -191,7 +194,7 @@ async fn exclusive_at_once(
     let info = node.commands.info(id);
     let Exec::Node(Handler::Exclusive(run)) = info.exec else { return false };
     let writes = info.flags.has(Flags::WRITE);
-    let of_data = writes || info.flags.has(Flags::READ);
+    let of_data = info.flags.is_of_data();
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let argv = prepared.argv(buffer, &spans);
@@ -257,7 +260,7 @@ async fn exclusive(
 ) -> bool {
     let flags = node.commands.info(id).flags;
     let writes = flags.has(Flags::WRITE);
-    let of_data = writes || flags.has(Flags::READ);
+    let of_data = flags.is_of_data();
     let start = batch.scratch.reply.len();
     let attempts = Attempts::begin();
     loop {

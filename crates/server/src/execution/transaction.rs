@@ -521,6 +521,9 @@ impl ExecutionContext<'_> {
             }
             Handler::Script(_) => unreachable!("the table of commands makes scripts of them"),
         };
+        if self.node.commands.info(id).flags.is_of_data() {
+            self.conn.tell_of_all(self.admission.word);
+        }
         self.propagate_and_audit(id, &outcome, argv);
         outcome
     }

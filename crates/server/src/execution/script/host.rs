@@ -333,7 +333,7 @@ impl Caller<'_, '_> {
                 Ok(Some(key))
             }
             KeyShape::None => {
-                let is_about_data = info.flags.has(Flags::READ) || info.flags.has(Flags::WRITE);
+                let is_about_data = info.flags.is_of_data();
                 if info.exec.is_about_more_than_keys() && is_about_data {
                     self.hold_all()?;
                 }

@@ -302,7 +302,7 @@ pub(super) fn key_places(registry: &Registry, name: &[u8]) -> Option<KeyPlaces> 
     }
     match registry.key_shape(id) {
         // What is about the whole keyspace needs more than the slots of keys.
-        KeyShape::None if flags.has(Flags::READ) || flags.has(Flags::WRITE) => None,
+        KeyShape::None if flags.is_of_data() => None,
         KeyShape::None => Some(KeyPlaces::None),
         KeyShape::One(at) => {
             let at = usize::from(at);
