@@ -1,12 +1,13 @@
 """Search beside Redis Stack: processor time, memory, recall, and what a heavy aggregation does to plain commands.
 
 BINARY names our server, REDIS_STACK a program that takes redis-server's arguments and has the module. Processor time is
-that of all threads until the server is at rest, so indexing in the background counts. A run takes about three minutes.
+that of all threads until the server is at rest, so indexing in the background counts. A run takes about five minutes.
 
 Options: --documents N, --vectors N, --seconds N.
 """
 
 import argparse
+import contextlib
 import dataclasses
 import itertools
 import math
@@ -18,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,7 @@ NEAREST = 10
 RECALL = 0.92
 # Of what takes short and varies much, the median of so many rounds counts.
 ROUNDS = 5
+LOAD_ROUNDS = 11
 # Commands that are sent before their replies are read.
 DEPTH = 100
 # Writes under an index and plain ones take turns after so many. Indexing wakes about ten times in a turn.
@@ -53,6 +55,15 @@ class Figure:
     least: float | None = None
     # The bar is for our value itself, which is a ratio already.
     is_ratio: bool = False
+
+
+@dataclasses.dataclass
+class Load:
+    """Commands whose cost is a figure. Both servers get theirs in turns: the speed of a machine drifts."""
+
+    name: str
+    commands: Sequence[Command]
+    most: float | None = None
 
 
 class Server:
@@ -161,12 +172,12 @@ def writes(server: Server, docs: list[Command]) -> list[Figure]:
     ]
 
 
-def queries(server: Server, docs: list[Command]) -> list[Figure]:
+def queries(docs: list[Command]) -> list[Load]:
     word = statistics.mode(word for doc in docs[:100] for word in str(doc[3]).split())
-    return [Figure(f"{name}, µs", server.cost([command] * times), most=most) for name, command, times, most in [
-        ("frequent word, top 10", ["FT.SEARCH", "all", word, "SCORER", "BM25STD", "TIMEOUT", "0"], 200, 0.2),
-        ("number range of 30 %", ["FT.SEARCH", "all", "@number:[0 299]", "TIMEOUT", "0"], 200, 0.1),
-        ("GROUPBY over all", ["FT.AGGREGATE", "all", "*", *GROUPS], 20, 0.05),
+    return [Load(f"{name}, µs", [command] * times, most) for name, command, times, most in [
+        ("frequent word, top 10", ["FT.SEARCH", "all", word, "SCORER", "BM25STD", "TIMEOUT", "0"], 50, 0.2),
+        ("number range of 30 %", ["FT.SEARCH", "all", "@number:[0 299]", "TIMEOUT", "0"], 50, 0.1),
+        ("GROUPBY over all", ["FT.AGGREGATE", "all", "*", *GROUPS], 5, 0.05),
     ]]
 
 
@@ -175,17 +186,22 @@ def neighbours(server: Server, seconds: float) -> list[Figure]:
     def slow() -> float:
         return statistics.quantiles(server.waits([["HGET", "doc:1", "tag"]], seconds), n=1000, method="inclusive")[-1]
 
-    alone = slow()
-    heavy = subprocess.Popen(["redis-benchmark", "-p", str(server.process.port), "-c", "1", "-n", "2000000000", "-q",
-                              "FT.AGGREGATE", "all", "*", *GROUPS], stdout=subprocess.DEVNULL)
-    try:
-        time.sleep(0.5)
-        beside = slow()
-        if heavy.poll() is not None:
-            raise RuntimeError("the aggregations have ended")
-    finally:
-        heavy.kill()
-        heavy.wait()
+    def slow_beside() -> float:
+        heavy = subprocess.Popen(["redis-benchmark", "-p", str(server.process.port), "-c", "1", "-n", "2000000000",
+                                  "-q", "FT.AGGREGATE", "all", "*", *GROUPS], stdout=subprocess.DEVNULL)
+        try:
+            time.sleep(0.2)
+            beside = slow()
+            if heavy.poll() is not None:
+                raise RuntimeError("the aggregations have ended")
+            return beside
+        finally:
+            heavy.kill()
+            heavy.wait()
+            server.rest()
+
+    rounds = [(slow(), slow_beside()) for _ in range(ROUNDS)]
+    alone, beside = map(statistics.median, zip(*rounds))
     return [Figure("HGET alone, p99.9, µs", alone), Figure("beside GROUPBY, p99.9, µs", beside),
             Figure("beside GROUPBY, times alone", beside / alone, most=2, is_ratio=True)]
 
@@ -209,7 +225,7 @@ def sizes(server: Server, count: int) -> list[Figure]:
     ]]
 
 
-def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figure]:
+def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figure | Load]:
     def nearest(index: str, *options: str) -> list[Command]:
         return [["FT.SEARCH", index, f"*=>[KNN {NEAREST} @v $q {' '.join(options)}]", "PARAMS", "2", "q", vector,
                  "NOCONTENT", "DIALECT", "2", "TIMEOUT", "0"] for vector in asked]
@@ -219,8 +235,8 @@ def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figur
     server.send([["HSET", f"v:{number}", "v", vector] for number, vector in enumerate(stored)])
     before = server.rest()
     size = server.index("graph", "v", "VECTOR", "HNSW", *shape)
-    figures = [Figure("HNSW add, µs", (server.rest() - before) / len(stored), most=0.8),
-               Figure("HNSW, bytes", size / len(stored), most=0.8)]
+    figures: list[Figure | Load] = [Figure("HNSW add, µs", (server.rest() - before) / len(stored), most=0.8),
+                                    Figure("HNSW, bytes", size / len(stored), most=0.8)]
     server.index("exact", "v", "VECTOR", "FLAT", *shape)
     truths = server.send(nearest("exact"))
 
@@ -229,17 +245,24 @@ def graph(server: Server, stored: list[bytes], asked: list[bytes]) -> list[Figur
         hits = sum(len(set(found[1:]) & set(truth[1:])) for found, truth in zip(replies, truths))
         return hits / NEAREST / len(asked)
 
-    def cost(candidates: int) -> float:
-        commands = nearest("graph", f"EF_RUNTIME {candidates}") * 5
-        return statistics.median(server.cost(commands) for _ in range(ROUNDS))
+    def load(candidates: int) -> list[Command]:
+        return nearest("graph", f"EF_RUNTIME {candidates}") * 5
 
     for candidates in (10, 40):
-        figures += [Figure(f"KNN 10 of {candidates}, µs", cost(candidates)),
+        figures += [Load(f"KNN 10 of {candidates}, µs", load(candidates)),
                     Figure(f"KNN 10 of {candidates}, recall", recall(candidates), least=1)]
     enough = next(candidates for candidates in range(NEAREST, 1000) if recall(candidates) >= RECALL)
     figures += [Figure(f"candidates for recall {RECALL}", enough),
-                Figure(f"KNN 10 at recall {RECALL}, µs", cost(enough), most=0.8)]
+                Load(f"KNN 10 at recall {RECALL}, µs", load(enough), most=0.8)]
     return figures
+
+
+def measure(servers: Sequence[Server], row: Sequence[Figure | Load]) -> list[Figure]:
+    """The figures of one row, a server each."""
+    loads = [(server, load) for server, load in zip(servers, row) if isinstance(load, Load)]
+    rounds = [[server.cost(load.commands) for server, load in loads] for _ in range(LOAD_ROUNDS)]
+    costs = [Figure(load.name, statistics.median(own), most=load.most) for (_, load), own in zip(loads, zip(*rounds))]
+    return costs or [figure for figure in row if isinstance(figure, Figure)]
 
 
 def show(ours: Figure, theirs: Figure) -> None:
@@ -258,22 +281,28 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--documents", type=int, default=100_000)
     parser.add_argument("--vectors", type=int, default=20_000)
-    parser.add_argument("--seconds", type=float, default=4, help="how long waits are measured")
+    parser.add_argument("--seconds", type=float, default=2, help="how long waits are measured in a round")
     options = parser.parse_args()
     if "REDIS_STACK" not in os.environ:
         parser.error("REDIS_STACK has to name a server with the search module")
     docs, points = documents(options.documents, seed=1), vectors(options.vectors + 400)
-    sides = []
-    with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder:
-        for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
-            server = Server(folder, *command)
-            sides.append([*writes(server, docs), *queries(server, docs),
-                          *neighbours(server, options.seconds), *sizes(server, len(docs)),
-                          *build(server, len(docs)), *graph(server, points[400:], points[:400])])
-            server.process.kill()
+    stages: list[Callable[[Server], Sequence[Figure | Load]]] = [
+        lambda server: writes(server, docs),
+        lambda _: queries(docs),
+        lambda server: neighbours(server, options.seconds),
+        lambda server: sizes(server, len(docs)),
+        lambda server: build(server, len(docs)),
+        lambda server: graph(server, points[400:], points[:400]),
+    ]
     print(f"{'':34}{'ours':>12}{'Redis Stack':>12}{'ratio':>8}   bar")
-    for ours, theirs in zip(*sides):
-        show(ours, theirs)
+    with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder, contextlib.ExitStack() as ends:
+        servers = []
+        for command in ([harness.BINARY, "server"], [os.environ["REDIS_STACK"]]):
+            servers.append(Server(folder, *command))
+            ends.callback(servers[-1].process.kill)
+        for stage in stages:
+            for row in zip(*map(stage, servers)):
+                show(*measure(servers, row))
 
 
 if __name__ == "__main__":
