@@ -305,3 +305,10 @@ def test_a_sharp_s_is_sorted_as_two(node: Process) -> None:
     for word in ("Mast", "Maße", "Maske"):
         node.call("HSET", word, "t", word)
     assert node.call("FT.SEARCH", "de", "*", "SORTBY", "t", "NOCONTENT") == [3, "Maske", "Maße", "Mast"]
+
+
+def test_an_unknown_expander_means_none(node: Process) -> None:
+    node.call("FT.CREATE", "pets", "SCHEMA", "t", "TEXT")
+    node.call("HSET", "pet", "t", "kitty")
+    found = [node.call("FT.SEARCH", "pets", "kitties", "EXPANDER", name)[0] for name in ("SBSTEM", "noexpander")]
+    assert found == [1, 0]

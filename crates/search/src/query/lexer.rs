@@ -62,6 +62,9 @@ impl<'q> Lexer<'q> {
         loop {
             let start = self.at;
             let Some(byte) = self.peek_byte(0) else { return (Token::End, start) };
+            if let Some(number) = self.number() {
+                return (self.with_star(Text::Word(number), false), start);
+            }
             if !is_separator(byte) {
                 if let Some(pattern) = self.wildcard() {
                     return (Token::Wildcard(pattern), start);
@@ -142,6 +145,26 @@ impl<'q> Lexer<'q> {
         &self.query[start..self.at]
     }
 
+    /// A number with a sign or a point, if one begins here. It is one word: `-19` does not mean "not 19".
+    fn number(&mut self) -> Option<&'q [u8]> {
+        let rest = &self.query[self.at..];
+        // Where digits end that begin at this place, or behind one of these signs there.
+        let digits = |at: usize, signs: &[u8]| {
+            let from = at + usize::from(rest.get(at).is_some_and(|byte| signs.contains(byte)));
+            let count = rest[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+            (count > 0).then_some(from + count)
+        };
+        let mut end = digits(0, b"-")?;
+        end = digits(end, b".").unwrap_or(end);
+        if let Some(b'e' | b'E') = rest.get(end) {
+            end = digits(end + 1, b"-").unwrap_or(end);
+        }
+        let number =
+            Some(&rest[..end]).filter(|number| number.iter().copied().any(is_separator))?;
+        self.at += end;
+        Some(number)
+    }
+
     /// A word or parameter, if one begins here.
     fn text(&mut self) -> Option<Text<'q>> {
         if self.peek_byte(0) == Some(b'$') && !self.is_first_dialect {
@@ -151,7 +174,7 @@ impl<'q> Lexer<'q> {
             }
             self.at -= 1;
         }
-        let word = self.word();
+        let word = self.number().unwrap_or_else(|| self.word());
         (!word.is_empty()).then_some(Text::Word(word))
     }
 

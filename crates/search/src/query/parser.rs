@@ -387,7 +387,7 @@ impl<'q> Parser<'q> {
                 _ if self.options.language == Language::Chinese && !value.is_ascii() => {
                     self.chinese_word(value)?
                 }
-                Text::Word(_) => self.word(&text(value)),
+                Text::Word(_) => self.word(&self.lower(word)?),
                 // A parameter is one word, whatever signs it has.
                 Text::Param(_) => Some(Node::new(Kind::Word(self.lower(word)?.into()))),
             };
@@ -414,10 +414,9 @@ impl<'q> Parser<'q> {
 
     /// A word, unless it is a stop word.
     fn word(&self, word: &str) -> Option<Node> {
-        let mut words = Words::new(word);
-        let word = words.next()?;
         let is_stop = !self.options.with_stop_words && self.definition.stop_words.contains(word);
-        (!is_stop).then(|| Node::new(Kind::Word(word.into())))
+        // A single backslash is nothing.
+        (!is_stop && !word.is_empty()).then(|| Node::new(Kind::Word(word.into())))
     }
 
     fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {

@@ -194,8 +194,9 @@ impl<'a> Reader<'a> {
             let unknown = || SearchError::new(format!("No such scorer {}", text(name)));
             self.options.scorer = Scorer::named(name).ok_or_else(unknown)?;
         } else if arguments.has("EXPANDER") {
-            // There are no others than stems and synonyms, which are always looked for.
-            arguments.value("EXPANDER")?;
+            // Any other name is how clients ask for none.
+            let known = [&b"DEFAULT"[..], b"SBSTEM", b"SYNONYM", b"PHONETIC"];
+            self.verbatim |= !known.contains(&arguments.value("EXPANDER")?);
         } else if arguments.has("PAYLOAD") {
             self.options.payload = Some(arguments.value("PAYLOAD")?.into());
         } else {
