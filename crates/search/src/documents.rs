@@ -35,6 +35,8 @@ pub(crate) struct Documents {
     alive: Bits,
     len: usize,
     length_sum: u64,
+    /// No document has ever had a score that is further from 0.
+    score_max: f32,
     /// Numbers that can be given again: nothing in the index has them.
     free: RoaringBitmap,
     /// Gone, but words still have them.
@@ -75,6 +77,11 @@ impl Documents {
         self.length_sum as f64 / self.len.max(1) as f64
     }
 
+    /// No document's own score is further from 0.
+    pub(crate) fn score_max(&self) -> f64 {
+        self.score_max.into()
+    }
+
     #[inline]
     pub(crate) fn locator(&self, doc: u32) -> Locator {
         self.locators[doc]
@@ -94,6 +101,7 @@ impl Documents {
     /// The document is somewhere else now, or has another score.
     pub(crate) fn update(&mut self, doc: u32, locator: Locator, score: f32) {
         self.locators[doc] = locator;
+        self.score_max = self.score_max.max(score.abs());
         self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, PLAIN);
     }
 
@@ -159,6 +167,7 @@ impl Documents {
                 u32::try_from(self.locators.len() - 1).expect("four billion documents have no room")
             }
         };
+        self.score_max = self.score_max.max(weights.score.abs());
         self.weights.set_sparse(doc, weights, PLAIN);
         self.fingerprints.set_sparse(doc, fingerprint, 0);
         self.alive.set(doc, true);

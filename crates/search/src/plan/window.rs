@@ -100,12 +100,15 @@ impl<'w> Window<'w> {
         }
     }
 
-    /// Those of the marked documents whose score is higher than this.
+    /// Those of the marked documents whose score is higher than this. The window has to have scores.
     pub(crate) fn above(&self, marks: Marks, score: f64) -> Marks {
-        let mut above = [0; WORDS];
-        for (first, (mut word, out)) in
-            (self.base()..).step_by(64).zip(marks.into_iter().zip(&mut above))
-        {
+        let (mut above, own_max) = ([0; WORDS], self.documents.score_max());
+        let words = marks.into_iter().zip(self.sums.as_chunks::<64>().0).zip(&mut above);
+        for (first, ((mut word, sums), out)) in (self.base()..).step_by(64).zip(words) {
+            // No score is higher than this product, and the processor compares several at once.
+            if !sums.iter().fold(false, |any, sum| any | (sum.abs() * own_max > score)) {
+                continue;
+            }
             while word != 0 {
                 let bit = word.trailing_zeros();
                 word &= word - 1;
@@ -176,9 +179,9 @@ impl<'w> Window<'w> {
             return [0; WORDS];
         }
         let (mut found, mut count, mut steps) = ([(0, 0); WINDOW as usize], 0, 0);
-        reader.each(self.docs.clone(), |posting| {
-            found[count % WINDOW as usize] = (posting.doc, posting.frequency);
-            count += usize::from(posting.fields & fields != 0);
+        reader.each(self.docs.clone(), fields, |brief| {
+            found[count % WINDOW as usize] = (brief.doc, brief.frequency);
+            count += usize::from(brief.is_wanted);
             steps += 1;
         });
         self.steps += steps;

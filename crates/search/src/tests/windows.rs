@@ -37,6 +37,9 @@ fn hash(number: u64, round: u64) -> Hash {
     let tag = if number == 700 { "only" } else { ["a", "b", "c"][any(20) as usize % 3] };
     let mut fields = vec![("t", words(0).join(" ")), ("u", words(9).join(" ")), ("g", tag.into())];
     fields.extend((any(21) % 9 > 0).then(|| ("n", (any(22) % 100).to_string())));
+    fields.extend(
+        (any(23) % 200 == 0).then(|| ("__score", ["0", "0.5", "40"][any(24) as usize % 3].into())),
+    );
     let fields = fields.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
     Hash { key: String::new(), fields }
 }

@@ -90,9 +90,13 @@ impl Analysis {
         each.max().unwrap_or(0)
     }
 
-    /// The numbers of its terms of this kind, as often as it has them.
-    pub(super) fn terms(&self, kind: TermKind) -> impl Iterator<Item = u32> {
-        self.within(kind, &(0..u32::MAX)).iter().map(|found| found.term)
+    /// The numbers of its terms among these, as often as it has them.
+    pub(super) fn terms(
+        &self,
+        kind: TermKind,
+        terms: &Range<u32>,
+    ) -> impl Iterator<Item = u32> + use<'_> {
+        self.within(kind, terms).iter().map(|found| found.term)
     }
 
     /// Calls with number, posting and positions for each of its terms among these.

@@ -17,6 +17,9 @@ const STEMMED_BYTES_MIN: usize = 4;
 /// Documents whose words show how to share out the terms.
 const SAMPLED_DOCUMENTS: usize = 8;
 
+/// Of a longer document, the first would have left the cache again when their turn comes.
+const PREFETCHED_TERMS: usize = 512;
+
 /// What a term stands for. Each kind has a dictionary, so they cannot be confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TermKind {
@@ -182,7 +185,8 @@ impl TextIndex {
         let mut ranges = Vec::new();
         for mut rest in self.ranges().into_iter().filter(|range| !range.postings.is_empty()) {
             let sampled = documents.iter().take(SAMPLED_DOCUMENTS);
-            let mut terms: Vec<u32> = sampled.flat_map(|(_, one)| one.terms(rest.kind)).collect();
+            let mut terms: Vec<u32> =
+                sampled.flat_map(|(_, one)| one.terms(rest.kind, &(0..u32::MAX))).collect();
             terms.sort_unstable();
             for first in terms.iter().step_by(terms.len().div_ceil(parts).max(1)).skip(1) {
                 let (lower, upper) = rest.postings.split_at_mut((first - rest.first) as usize);
@@ -323,6 +327,10 @@ impl TermRange<'_> {
         let terms = self.first..self.first + self.postings.len() as u32;
         let (mut growth, mut positions) = (Growth::default(), Vec::new());
         for (doc, analysis) in documents {
+            for prefetch in Postings::PREFETCHES {
+                let next = analysis.terms(self.kind, &terms).take(PREFETCHED_TERMS);
+                next.for_each(|term| prefetch(&self.postings[(term - self.first) as usize]));
+            }
             analysis.postings(
                 (self.kind, &terms),
                 (doc, options),

@@ -12,6 +12,8 @@ use std::hint::select_unpredictable;
 use std::ops::Range;
 
 use roaring::RoaringBitmap;
+use slotward_types::prefetch;
+use smallvec::SmallVec;
 
 use crate::store::vec_bytes;
 
@@ -32,6 +34,22 @@ pub(crate) struct Posting {
     pub(crate) frequency: u32,
     /// A bit for each text field.
     pub(crate) fields: u128,
+}
+
+/// A posting for a reader who wants some fields. It is small enough for the registers of a processor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Brief {
+    pub(crate) doc: u32,
+    pub(crate) frequency: u32,
+    /// Whether the word is in one of these fields.
+    pub(crate) is_wanted: bool,
+}
+
+impl Posting {
+    #[inline]
+    fn brief(&self, wanted: u128) -> Brief {
+        Brief { doc: self.doc, frequency: self.frequency, is_wanted: self.fields & wanted != 0 }
+    }
 }
 
 /// A posting with its positions as they are written.
@@ -77,10 +95,24 @@ impl Postings {
         self.len
     }
 
+    /// Has the processor fetch what [`insert`](Postings::insert) needs. Each of these steps reads what the one before
+    /// has fetched, so it pays to take them for many words together.
+    pub(crate) const PREFETCHES: [fn(&Postings); 3] = [
+        |postings| prefetch((&raw const *postings).cast()),
+        |postings| {
+            postings.blocks.last().into_iter().for_each(|last| prefetch((&raw const *last).cast()))
+        },
+        |postings| {
+            if let Some(bytes) = postings.blocks.last().map(|last| last.bytes.as_ptr_range()) {
+                [bytes.start, bytes.end].into_iter().for_each(prefetch);
+            }
+        },
+    ];
+
     /// Notes the word in a document that has none of this word yet. Tells how many bytes more there are.
     pub(crate) fn insert(&mut self, posting: Posting, positions: &[u32]) -> isize {
         self.len += 1;
-        let mut encoded = Vec::new();
+        let mut encoded = SmallVec::<[u8; 32]>::new();
         let mut last = 0;
         for &position in positions {
             write_number(&mut encoded, u64::from(position - last));
@@ -246,26 +278,28 @@ impl<'i> Reader<'i> {
         None
     }
 
-    /// Calls for the postings of these documents, and stands behind them then.
+    /// Calls for the postings of these documents, and stands behind them then. `wanted` has a bit for each field.
     #[inline]
-    pub(crate) fn each(&mut self, docs: Range<u32>, mut each: impl FnMut(&Posting)) {
+    pub(crate) fn each(&mut self, docs: Range<u32>, wanted: u128, mut each: impl FnMut(Brief)) {
         self.seek(docs.start);
         while let (Some(entry), Some(first)) = (self.current, self.first) {
             if entry.posting.doc >= docs.end {
                 return;
             }
-            each(&entry.posting);
-            let (mut rest, mut last) = (self.rest, entry.posting.doc);
+            each(entry.posting.brief(wanted));
+            let (mut rest, mut last, usual) = (self.rest, entry.posting.doc, first.brief(wanted));
             while !rest.is_empty() {
                 let mut before = rest;
-                let posting = read_posting(&mut rest, last, first);
-                if posting.doc >= docs.end {
-                    self.current = Some(read_entry(&mut before, last, Some(first)));
+                let brief = read_short(&mut rest, last, usual, wanted as u8).unwrap_or_else(|| {
+                    read_entry(&mut rest, last, self.first).posting.brief(wanted)
+                });
+                if brief.doc >= docs.end {
+                    self.current = Some(read_entry(&mut before, last, self.first));
                     self.rest = before;
                     return;
                 }
-                each(&posting);
-                last = posting.doc;
+                each(brief);
+                last = brief.doc;
             }
             self.blocks = &self.blocks[1..];
             self.open();
@@ -304,26 +338,25 @@ fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> En
     Entry { posting, positions }
 }
 
-/// The same as [`read_entry`] without positions. Where each number is one byte, as for frequent words, there is no
-/// branch by the flags: nobody can guess them.
+/// Reads an entry in which each number is one byte, as for frequent words, and no other. There is no branch by the
+/// flags: nobody can guess them. `wanted` are the first fields.
 #[inline(always)]
-fn read_posting(input: &mut &[u8], last: u32, first: Posting) -> Posting {
-    if let Some(&[head, frequency, fields, behind]) = input.first_chunk() {
-        let is_same = u64::from(head) & SAME_SHAPE != 0;
-        let next = select_unpredictable(is_same, frequency, behind);
-        // The lowest bit of the fields says that more follow.
-        let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
-        if (head | shape | next) < 0x80 {
-            let positions = select_unpredictable(u64::from(head) & ONE_POSITION != 0, 0, next);
-            *input = &input[select_unpredictable(is_same, 2, 4) + usize::from(positions)..];
-            return Posting {
-                doc: last + u32::from(head >> 2),
-                frequency: select_unpredictable(is_same, first.frequency, frequency.into()),
-                fields: select_unpredictable(is_same, first.fields, (fields >> 1).into()),
-            };
-        }
+fn read_short(input: &mut &[u8], last: u32, first: Brief, wanted: u8) -> Option<Brief> {
+    let &[head, frequency, fields, behind] = input.first_chunk()?;
+    let is_same = u64::from(head) & SAME_SHAPE != 0;
+    let next = select_unpredictable(is_same, frequency, behind);
+    // The lowest bit of the fields says that more follow.
+    let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
+    if (head | shape | next) >= 0x80 {
+        return None;
     }
-    read_entry(input, last, Some(first)).posting
+    let positions = select_unpredictable(u64::from(head) & ONE_POSITION != 0, 0, next);
+    *input = &input[select_unpredictable(is_same, 2, 4) + usize::from(positions)..];
+    Some(Brief {
+        doc: last + u32::from(head >> 2),
+        frequency: select_unpredictable(is_same, first.frequency, frequency.into()),
+        is_wanted: select_unpredictable(is_same, first.is_wanted, fields >> 1 & wanted != 0),
+    })
 }
 
 fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entry<'_>) {
@@ -368,12 +401,12 @@ fn read_long_number(input: &mut &[u8]) -> u64 {
     number
 }
 
-fn write_number(out: &mut Vec<u8>, mut number: u64) {
+fn write_number(out: &mut impl Extend<u8>, mut number: u64) {
     while number >= 0x80 {
-        out.push(number as u8 | 0x80);
+        out.extend([number as u8 | 0x80]);
         number >>= 7;
     }
-    out.push(number as u8);
+    out.extend([number as u8]);
 }
 
 /// Bits of fields. The first six are in one byte, which is enough for nearly all indexes.
@@ -441,6 +474,7 @@ mod tests {
         fn ranges_of_documents_have_the_same_postings(
             docs in prop::collection::vec((1u32..40, 0usize..8, 0u32..4, 0u32..150), 1..400),
             width in 1u32..700,
+            wanted in prop::sample::select(vec![1, 2, 64, 1 << 70, u128::MAX]),
         ) {
             let shapes = [(1, 1), (1, 1), (1, 1), (2, 1), (1, 63), (1, 64), (200, 2), (3, 1 << 70)];
             let (mut postings, mut doc) = (Postings::default(), 0);
@@ -452,9 +486,9 @@ mod tests {
             }
             let (mut reader, mut found) = (postings.reader(), Vec::new());
             for first in (0..=doc).step_by(width as usize) {
-                reader.each(first..first + width, |posting| found.push(*posting));
+                reader.each(first..first + width, wanted, |brief| found.push(brief));
             }
-            prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting)));
+            prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting.brief(wanted))));
         }
 
         #[test]

@@ -5,6 +5,8 @@
 pub struct StopWords {
     /// In order.
     words: Vec<Box<str>>,
+    /// The [bits](bit) of all of them. Most other words have another one, and need not be compared.
+    bits: u128,
     custom: bool,
 }
 
@@ -17,7 +19,7 @@ const ENGLISH: [&str; 33] = [
 
 impl Default for StopWords {
     fn default() -> StopWords {
-        StopWords { words: ENGLISH.map(Into::into).into(), custom: false }
+        StopWords::of(ENGLISH.map(Into::into).into(), false)
     }
 }
 
@@ -28,18 +30,29 @@ impl StopWords {
         let mut words: Vec<Box<str>> = words.iter().map(lower).collect();
         words.sort_unstable();
         words.dedup();
-        StopWords { words, custom: true }
+        StopWords::of(words, true)
+    }
+
+    fn of(words: Vec<Box<str>>, custom: bool) -> StopWords {
+        StopWords { bits: words.iter().fold(0, |bits, word| bits | bit(word)), words, custom }
     }
 
     /// Whether this word, in lower case, is one of them.
     pub fn contains(&self, word: &str) -> bool {
-        self.words.binary_search_by(|known| (**known).cmp(word)).is_ok()
+        self.bits & bit(word) != 0
+            && self.words.binary_search_by(|known| (**known).cmp(word)).is_ok()
     }
 
     /// The words, if they are not the English ones.
     pub fn custom(&self) -> Option<&[Box<str>]> {
         self.custom.then_some(&self.words)
     }
+}
+
+/// One of 128, by the length of a word and its first byte.
+fn bit(word: &str) -> u128 {
+    let first = usize::from(word.bytes().next().unwrap_or(0));
+    1 << (word.len().min(7) * 16 + first % 16)
 }
 
 #[cfg(test)]
