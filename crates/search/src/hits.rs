@@ -16,6 +16,8 @@ pub struct Hits {
     counted: u64,
     /// The highest score, if the others are shown as parts of it.
     highest: Option<f64>,
+    /// It counts no further.
+    enough: u64,
 }
 
 impl Hits {
@@ -32,7 +34,13 @@ impl Hits {
     fn new(key: SortKey, last_first: bool, offset: usize, count: usize) -> Hits {
         let order = Order { keys: vec![key], null_is_least: false, last_first };
         let limit = if count == 0 { 0 } else { offset.saturating_add(count).min(ROWS_MAX) };
-        Hits { sorter: Sorter::new(order, limit), offset, counted: 0, highest: None }
+        Hits {
+            sorter: Sorter::new(order, limit),
+            offset,
+            counted: 0,
+            highest: None,
+            enough: u64::MAX,
+        }
     }
 
     /// Shows scores as parts of the highest one.
@@ -40,6 +48,17 @@ impl Hits {
     pub fn normalized(mut self) -> Hits {
         self.highest = Some(0.0);
         self
+    }
+
+    /// Wants no more documents than so many, and counts no further.
+    #[must_use]
+    pub(crate) fn up_to(self, enough: u64) -> Hits {
+        Hits { enough, ..self }
+    }
+
+    /// Whether more documents could change the answer.
+    pub fn wants_more(&self) -> bool {
+        self.total() < self.enough
     }
 
     /// Takes documents in. The batch learns which others need only be counted.
@@ -73,7 +92,7 @@ impl Hits {
 
     /// How many documents fit.
     pub fn total(&self) -> u64 {
-        self.sorter.added() + self.counted
+        (self.sorter.added() + self.counted).min(self.enough)
     }
 
     /// Those that are wanted, in order.

@@ -175,6 +175,12 @@ impl Run {
         self.preparation.is_truncated()
     }
 
+    /// The share of all documents that the present pass has behind it. It stands still while patterns are expanded or
+    /// vectors compared.
+    pub fn progress(&self) -> f64 {
+        self.pin.as_ref().map_or(0.0, |pin| f64::from(self.next) / f64::from(pin.end.max(1)))
+    }
+
     /// Looks for more documents and adds them to the batch. Says whether there may be others.
     ///
     /// A step of the budget is about a document or a word. Between two calls the index may change: the

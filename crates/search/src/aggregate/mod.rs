@@ -259,6 +259,11 @@ impl Aggregation {
         true
     }
 
+    /// Whether some rows are [ready](Aggregation::ready).
+    pub fn has_ready(&self) -> bool {
+        !self.out.is_empty()
+    }
+
     /// Rows that are ready before all have been added.
     pub fn ready(&mut self) -> impl Iterator<Item = Row> + '_ {
         self.out.drain(..)

@@ -144,6 +144,7 @@ impl SearchRequest {
             Some(sort_by) => Hits::by_value(sort_by.highest_first, self.offset, self.count),
             None => Hits::by_score(self.offset, self.count),
         };
+        let hits = hits.up_to(self.enough().unwrap_or(u64::MAX));
         if self.options.scorer == Scorer::Bm25StdNorm { hits.normalized() } else { hits }
     }
 }

@@ -70,11 +70,20 @@ fn ask_for_slices(slice: Duration) {
 #[derive(Debug)]
 pub(crate) struct Courtesy {
     again_at: Instant,
+    /// It works at least so long before it gives way again.
+    shortest: Duration,
 }
 
 impl Courtesy {
     pub(crate) fn new() -> Courtesy {
-        Courtesy { again_at: Instant::now() }
+        // After less work it would lose more of its share than it has used.
+        Courtesy { again_at: Instant::now(), shortest: Duration::from_micros(100) }
+    }
+
+    /// For a thread that [answers promptly](answer_promptly) itself, and that others cannot interrupt therefore. Its
+    /// slices are short, so it loses little when it gives way.
+    pub(crate) fn among_equals() -> Courtesy {
+        Courtesy { shortest: Duration::from_micros(50), ..Courtesy::new() }
     }
 
     /// To be called after a fraction of a millisecond of work.
@@ -82,15 +91,13 @@ impl Courtesy {
         /// Of the time that others took, this part goes to the thread before it gives way again: it must
         /// come to an end where processors are never free.
         const PART: u32 = 8;
-        /// After less work it would lose more of its share than it has used.
-        const SHORTEST: Duration = Duration::from_micros(100);
         let begun = Instant::now();
         if begun < self.again_at {
             return;
         }
         std::thread::yield_now();
         let back = Instant::now();
-        self.again_at = back + ((back - begun) / PART).clamp(SHORTEST, BACKGROUND_SLICE);
+        self.again_at = back + ((back - begun) / PART).clamp(self.shortest, BACKGROUND_SLICE);
     }
 
     /// The same after a turn of a walk through the keyspace.

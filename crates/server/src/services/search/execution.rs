@@ -6,20 +6,19 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
-use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
-use slotward_search::{Batch, Column, Definition, Dialect, Run, SearchError, Value};
+use slotward_keyspace::{Db, DbIndex, Locked};
+use slotward_search::{Batch, Dialect, Run, SearchError};
 use slotward_types::{Slot, slot_of};
 
 use super::commands::warnings::Warnings;
 use super::feed::Fed;
-use super::shown::value_at;
+use super::loader::{LOADS_AT_ONCE, Loader, prefetch};
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
+use crate::platform::barrier::Participant;
 
 /// Steps of a query between which others have their turns.
 const STEPS: u32 = 4096;
-/// The same for documents that are read.
-const LOADS_AT_ONCE: usize = 32;
 
 /// The error with this text.
 pub(super) fn refusal(error: SearchError) -> CmdError {
@@ -87,11 +86,11 @@ pub(super) struct Spent {
 pub(super) struct Looking {
     index: Arc<SearchIndex>,
     run: Run,
-    /// Columns that only documents have, and where they have them.
-    loads: Vec<(usize, Box<[u8]>)>,
-    dialect: Dialect,
+    loader: Loader,
     time_max: Option<Duration>,
     begun: Instant,
+    /// There may be documents that it has not seen.
+    has_more: bool,
     /// It ended before it had seen all documents.
     pub(super) timed_out: bool,
     /// The index was being built when it looked.
@@ -112,21 +111,16 @@ impl Looking {
         if let Some(slots) = slots {
             run.only_partitions(slots.slots().map(Slot::index));
         }
-        let definition = index.definition();
-        let columns = run.columns().iter().zip(names).enumerate();
-        let loads = columns
-            .filter(|(_, (column, _))| **column == Column::Load)
-            .map(|(at, (_, name))| (at, source_of(&definition, name).into()));
-        let loads = loads.collect();
+        let loader = Loader::new(&index.definition(), run.columns(), names, dialect);
         let time_max = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
         let (begun, spent) = (Instant::now(), Spent::default());
         Looking {
             index,
             run,
-            loads,
-            dialect,
+            loader,
             time_max,
             begun,
+            has_more: true,
             timed_out: false,
             was_incomplete: false,
             spent,
@@ -144,89 +138,97 @@ impl Looking {
         (self.begun, self.timed_out) = (Instant::now(), false);
     }
 
-    /// Finds more documents. Says whether there may be others, and there is time for them.
-    pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) -> bool {
-        self.was_incomplete |= call.node.search.is_scanning(&self.index);
-        let (begun, before) = (Instant::now(), batch.rows.len());
-        let (has_more, keys) = self.index.look(|content| {
-            let has_more = self.run.step(&content.index, STEPS, batch);
-            let key = |row: &(_, f64)| content.key(row.0).map(Box::from);
-            (has_more, (!self.loads.is_empty()).then(|| batch.rows.iter().map(key).collect()))
-        });
-        let (found_at, rows) = (Instant::now(), (batch.rows.len() - before) as u64);
-        self.spent.index += found_at - begun;
-        self.spent.documents += rows;
-        if let Some(keys) = keys {
-            self.complete(call, batch, keys).await;
-            self.spent.loads += found_at.elapsed();
-            self.spent.loaded += rows;
-        }
-        self.timed_out = has_more && self.time_max.is_some_and(|max| self.begun.elapsed() > max);
-        if !has_more || self.timed_out {
-            return false;
-        }
-        rest(call).await;
-        true
+    /// Whether there may be other documents, and there is time for them.
+    pub(super) fn can_go_on(&self) -> bool {
+        self.has_more && !self.timed_out
     }
 
-    /// Puts in what only documents have. Leaves rows out whose documents are gone.
-    async fn complete(
-        &self,
-        call: &mut NodeCall<'_>,
+    /// Whether the batch of the last stretch lacks values of documents.
+    pub(super) fn is_loading(&self) -> bool {
+        !self.loader.waiting().is_empty()
+    }
+
+    /// See [`Run::progress`].
+    pub(super) fn progress(&self) -> f64 {
+        self.run.progress()
+    }
+
+    /// Fills an empty batch, or completes one that [is loading](Looking::is_loading). Then it lets other clients have
+    /// their turns, if it can go on.
+    pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
+        if !self.is_loading() {
+            self.find(&call.node.search, batch);
+        }
+        if self.is_loading() {
+            let begun = Instant::now();
+            self.load(call, batch).await;
+            self.spent.loads += begun.elapsed();
+        }
+        if self.can_go_on() {
+            rest(call).await;
+        }
+    }
+
+    /// A stretch of the same, for a thread that cannot wait. False if it has come to a slot that is taken.
+    pub(super) fn try_step(
+        &mut self,
+        search: &Search,
+        participant: &Participant,
         batch: &mut Batch,
-        keys: Vec<Option<Box<[u8]>>>,
-    ) {
-        let width = self.run.columns().len();
-        let rows = std::mem::take(&mut batch.rows);
-        let mut values = std::mem::take(&mut batch.values).into_iter();
-        for (number, (row, key)) in rows.into_iter().zip(&keys).enumerate() {
-            prepare_loads(call, &keys, number).await;
-            let first = batch.values.len();
-            batch.values.extend(values.by_ref().take(width));
-            match key {
-                Some(key) if self.load(call, key, &mut batch.values[first..]).await => {
-                    batch.rows.push(row);
+    ) -> bool {
+        if !self.is_loading() {
+            self.find(search, batch);
+            return true;
+        }
+        let begun = Instant::now();
+        let was_free = self.loader.try_some(search, &participant.enter(), batch);
+        self.spent.loads += begun.elapsed();
+        was_free
+    }
+
+    /// Looks into the index for a stretch, and fills an empty batch.
+    fn find(&mut self, search: &Search, batch: &mut Batch) {
+        self.was_incomplete |= search.is_scanning(&self.index);
+        let begun = Instant::now();
+        self.index.look(|content| {
+            self.has_more = self.run.step(&content.index, STEPS, batch);
+            if self.loader.is_needed() {
+                let keys = batch.rows.iter().map(|row| content.key(row.0).map(Box::from));
+                self.loader.begin(keys.collect());
+            }
+        });
+        let now = Instant::now();
+        self.spent.index += now - begun;
+        self.spent.documents += batch.rows.len() as u64;
+        self.spent.loaded += self.loader.waiting().len() as u64;
+        self.timed_out = self.has_more && self.time_max.is_some_and(|max| now - self.begun > max);
+    }
+
+    /// Completes all rows that wait.
+    async fn load(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
+        for number in 0..self.loader.waiting().len() {
+            prepare_loads(call, self.loader.waiting(), number).await;
+            match self.loader.next_slot() {
+                Some(slot) => {
+                    call.in_slot(slot, DbIndex(0), |view, _| self.loader.put(Some(view), batch))
+                        .await;
                 }
-                _ => batch.values.truncate(first),
+                None => self.loader.put(None, batch),
             }
         }
     }
-
-    /// Reads values from a document. False if it is gone.
-    async fn load(&self, call: &mut NodeCall<'_>, key: &[u8], values: &mut [Value]) -> bool {
-        call.in_slot(slot_of(key), DbIndex(0), |view, _| {
-            let found = view.key(key);
-            let Some(document) = view.peek(&found) else { return false };
-            for (at, source) in &self.loads {
-                values[*at] = value_at(key, &document, source, self.dialect);
-            }
-            true
-        })
-        .await
-    }
 }
 
-/// Where documents have what a query calls so.
-pub(super) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
-    definition.field(name).map_or(name, |field| &definition.fields[field].source)
-}
-
-/// To be called before the document at the key of this number is read. Now and then it lets others have their turns,
-/// and has the processor fetch the next documents together.
-pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], number: usize) {
-    if !number.is_multiple_of(LOADS_AT_ONCE) || call.held.is_some() {
+/// To be called before a document is read, with the keys from its own on, and how many were read before. Now and then it
+/// lets others have their turns, and has the processor fetch the next documents together.
+pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], before: usize) {
+    if !before.is_multiple_of(LOADS_AT_ONCE) || call.held.is_some() {
         return;
     }
-    if number > 0 {
+    if before > 0 {
         rest(call).await;
     }
-    let keyspace = call.node.keyspace;
-    let next = keys[number..].iter().take(LOADS_AT_ONCE).flatten();
-    let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();
-    let _inside = call.worker.participant.enter();
-    for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
-        next.iter().for_each(|key| fetch(keyspace, DbIndex(0), key));
-    }
+    prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);
 }
 
 /// Looks at the document at a key, if it is there.

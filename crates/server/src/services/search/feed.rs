@@ -92,12 +92,16 @@ impl Search {
         }
     }
 
+    /// The documents in slots that are held, to be read.
+    pub(super) fn view<'v>(&'v self, locked: &'v mut Locked<'static>) -> Db<'v> {
+        let (db, policy) = (DbIndex(0), ExpiryPolicy::Hide);
+        Db::new(self.keyspace, locked, db, clock::unix_now(), policy, &self.limits)
+    }
+
     /// Copies what indexes want of the key. Its slot is held.
     fn copy(&self, key: &[u8], locked: &mut Locked<'static>) -> Copies {
         let indexes = self.catalog.read().covering(key);
-        let (limits, now) = (&self.limits, clock::unix_now());
-        let (db, policy) = (DbIndex(0), ExpiryPolicy::Hide);
-        let mut view = Db::new(self.keyspace, locked, db, now, policy, limits);
+        let mut view = self.view(locked);
         let found = view.key(key);
         let value = view.peek(&found);
         let copy = |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?);

@@ -19,6 +19,8 @@ mod inbox;
 pub(crate) mod index;
 mod keys;
 mod linking;
+mod loader;
+mod query_threads;
 mod scan;
 mod shown;
 pub(crate) mod stored;
@@ -39,6 +41,7 @@ use commands::Cursors;
 pub(crate) use feed::start;
 use inbox::Inbox;
 pub(crate) use index::SearchIndex;
+use query_threads::QueryThreads;
 use scan::Scan;
 
 /// The indexes of a node.
@@ -57,6 +60,7 @@ pub(crate) struct Search {
     /// When the thread has last scanned, on the steady clock.
     thread_scanned_at: AtomicU64,
     bell: Bell,
+    query_threads: Arc<QueryThreads>,
     limits: EncodingLimits,
     seed: u64,
     /// Rows that clients have not read yet.
@@ -116,13 +120,14 @@ impl Search {
             keyspace,
             lazy_free,
             catalog: RwLock::new(Catalog::new(seed)),
-            inbox: Inbox::default(),
+            inbox: Inbox::new(seed),
             feeding: Mutex::default(),
             in_flight: RwLock::default(),
             scanned: AtomicU64::new(0),
             scan_until: AtomicU64::new(0),
             thread_scanned_at: AtomicU64::new(0),
             bell: Bell::default(),
+            query_threads: Arc::default(),
             limits: EncodingLimits::default(),
             seed,
             cursors: Cursors::default(),

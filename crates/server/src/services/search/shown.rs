@@ -7,6 +7,11 @@ use slotward_search::{Definition, Dialect, Matches, Value};
 
 use super::copied::places;
 
+/// Where documents have what a query calls so.
+pub(super) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
+    definition.field(name).map_or(name, |field| &definition.fields[field].source)
+}
+
 /// A document's value for the steps of an aggregation.
 pub(super) fn value_at(
     key: &[u8],

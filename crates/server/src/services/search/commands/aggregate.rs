@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Args, Reply};
-use slotward_search::{AggregateRequest, Aggregation, Batch, Locator, Row, Settings};
+use slotward_search::{AggregateRequest, Aggregation, Locator, Row, Settings};
 
 use super::super::SearchIndex;
 use super::super::execution::{Looking, Spent, catch_up, refusal, rest};
+use super::collect::collect;
 use super::lines::{self, Fields, Line, Lines, fields_of, loads_all};
 use super::profile::{self, Profile, Profiler};
 use super::questions::{self, Asked, Part};
@@ -84,22 +85,16 @@ impl Pipeline {
 
     /// Takes documents through the steps until more than so many rows have come out, or the time is over.
     async fn look(&mut self, call: &mut NodeCall<'_>, count: usize) -> CommandResult {
-        let (Some(looking), Some(steps)) = (&mut self.looking, &mut self.steps) else {
-            return Ok(());
-        };
+        let Some(mut looking) = self.looking.take() else { return Ok(()) };
+        let mut steps = self.steps.take().expect("steps last longer than the search");
         looking.begin_time();
-        let (mut batch, mut has_more) = (Batch::default(), true);
-        while has_more && self.lines.len() <= count {
-            has_more = looking.step(call, &mut batch).await;
-            steps.add(&mut batch).map_err(refusal)?;
-            has_more &= steps.wants_more();
-            let ready: Vec<Row> = steps.ready().collect();
-            self.lines.add(call, ready).await?;
+        while looking.can_go_on() && steps.wants_more() && self.lines.len() <= count {
+            (looking, steps) = collect(call, looking, steps).await?;
+            self.lines.add(call, steps.ready().collect()).await?;
         }
         (self.warnings, self.spent) = (looking.warnings(), looking.spent);
-        if !has_more && !looking.timed_out {
-            self.looking = None;
-        }
+        let has_more = looking.timed_out || looking.can_go_on() && steps.wants_more();
+        (self.looking, self.steps) = (has_more.then_some(looking), Some(steps));
         Ok(())
     }
 }
@@ -179,13 +174,11 @@ async fn make_share(
     // Each master gives its share of what an answer may have.
     let masters = call.node.slot_map.load().topology().shards.len().max(1);
     let (bytes_max, mut field_bytes) = (call.live.data.string_bytes_max / masters, 0);
-    let (mut batch, mut has_documents, mut has_rows) = (Batch::default(), true, true);
+    let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
-        if has_documents {
-            has_documents = looking.step(call, &mut batch).await;
-            steps.add(&mut batch).map_err(refusal)?;
-            has_documents &= steps.wants_more();
+        if looking.can_go_on() && steps.wants_more() {
+            (looking, steps) = collect(call, looking, steps).await?;
             rows.extend(steps.ready());
         } else {
             has_rows = steps.finish(ROWS_AT_ONCE, &mut rows).map_err(refusal)?;
@@ -211,7 +204,7 @@ async fn make_share(
     share.warnings = looking.warnings();
     if let Some(profiler) = profiler {
         let done = (looking.spent, share.warnings);
-        share.profile = Some(profiler.finish(call, index, slots, done).await);
+        share.profile = Some(profiler.finish(call, index, slots, done).await?);
     }
     Ok(share)
 }
@@ -255,7 +248,7 @@ pub(super) async fn run(
     check_time(call, pipeline.warnings.timed_out && !is_profiled)?;
     if let Some(profiler) = profiler {
         profiles
-            .push(profiler.finish(call, &index, None, (pipeline.spent, pipeline.warnings)).await);
+            .push(profiler.finish(call, &index, None, (pipeline.spent, pipeline.warnings)).await?);
     }
     let total = pipeline.total.unwrap_or(lines.len() as u64);
     let profiles = (&profiles[..], begun, "Steps");

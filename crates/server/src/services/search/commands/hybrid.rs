@@ -12,8 +12,8 @@ use slotward_search::{
 };
 
 use super::super::SearchIndex;
-use super::super::execution::{read, refusal, source_of};
-use super::super::shown::{content, value_at};
+use super::super::execution::{read, refusal};
+use super::super::shown::{content, source_of, value_at};
 use super::aggregate::Pipeline;
 use super::lines::{self, Line, Lines};
 use super::questions::{self, Asked, Part};

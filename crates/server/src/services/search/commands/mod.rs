@@ -1,6 +1,7 @@
 //! `FT.…`: rows, and what their handlers have in common.
 
 mod aggregate;
+mod collect;
 mod cursors;
 mod definitions;
 mod dictionaries;

@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_resp::{Protocol, Reply};
-use slotward_search::{Batch, Hits, Query, RequestOptions, Run};
+use slotward_search::{Hits, Query, RequestOptions, Run};
 
 use super::super::SearchIndex;
 use super::super::execution::{Looking, Spent, rest};
+use super::collect::collect;
 use super::warnings::Warnings;
 use super::{aggregate, find, search};
 use crate::execution::call::{CommandResult, NodeCall};
@@ -60,20 +61,15 @@ impl Profiler {
         index: &Arc<SearchIndex>,
         slots: Option<&SlotRanges>,
         (spent, warnings): (Spent, Warnings),
-    ) -> Profile {
+    ) -> Result<Profile, CmdError> {
         let (total, parsing) = (self.begun.elapsed(), self.parsing);
         let mut profile = Profile { total, parsing, spent, warnings, parts: Vec::new() };
         let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
         let how = (self.options.dialect, timeout);
         for part in self.query.parts() {
             let run = index.look(|content| Run::new(&content.index, part.query(), &[], None));
-            let mut looking = Looking::new(index.clone(), run, &[], how, slots);
-            let (mut hits, mut batch) = (Hits::by_score(0, 0), Batch::default());
-            hits.add(&mut batch);
-            while looking.step(call, &mut batch).await {
-                hits.add(&mut batch);
-            }
-            hits.add(&mut batch);
+            let looking = Looking::new(index.clone(), run, &[], how, slots);
+            let (looking, hits) = collect(call, looking, Hits::by_score(0, 0)).await?;
             let (kind, time, documents) = (part.kind.to_owned(), looking.spent.index, hits.total());
             profile.parts.push(Measured {
                 depth: part.depth,
@@ -88,7 +84,7 @@ impl Profiler {
             }
             rest(call).await;
         }
-        profile
+        Ok(profile)
     }
 }
 

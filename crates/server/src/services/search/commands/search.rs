@@ -16,6 +16,7 @@ use slotward_search::{
 use super::super::SearchIndex;
 use super::super::execution::{Looking, Spent, catch_up, prepare_loads, read, refusal};
 use super::super::shown::{Shown, content, field_at, reply_expanded};
+use super::collect::collect;
 use super::profile::{self, Profile, Profiler};
 use super::questions::{self, Asked, Part};
 use super::settings::{check_time, client_defaults, defaults};
@@ -160,19 +161,11 @@ pub(super) async fn look(
         }
         run
     });
-    let (mut hits, mut batch) = (request.hits(), Batch::default());
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let how = (request.options.dialect, timeout);
-    let mut looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
-    // The batch learns at once whether rows are wanted at all.
-    hits.add(&mut batch);
-    let (enough, mut has_more) = (request.enough().unwrap_or(u64::MAX), true);
-    while has_more && hits.total() < enough {
-        has_more = looking.step(call, &mut batch).await;
-        hits.add(&mut batch);
-    }
-    let mut found =
-        Found { total: hits.total().min(enough), warnings: looking.warnings(), ..Found::default() };
+    let looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
+    let (looking, hits) = collect(call, looking, request.hits()).await?;
+    let mut found = Found { total: hits.total(), warnings: looking.warnings(), ..Found::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
     found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
@@ -186,7 +179,7 @@ pub(super) async fn look(
             loaded: looking.spent.loaded + found.hits.len() as u64,
             ..looking.spent
         };
-        found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await);
+        found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await?);
     }
     Ok(found)
 }
@@ -203,7 +196,7 @@ async fn load(
     let (mut hits, mut bytes) = (Vec::new(), 0);
     let mut keys = keys_of(index, &rows);
     for (number, row) in rows.into_iter().enumerate() {
-        prepare_loads(call, &keys, number).await;
+        prepare_loads(call, &keys[number..], number).await;
         let Some(mut hit) = describe(call, definition, request, row, keys[number].take()).await
         else {
             *total -= 1;
@@ -240,11 +233,10 @@ async fn explain(
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let mut looking =
         Looking::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
-    let (mut texts, mut bytes_left, mut has_more) =
-        (BTreeMap::new(), call.live.data.string_bytes_max, true);
-    while has_more {
+    let (mut texts, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
+    while looking.can_go_on() {
         let mut batch = Batch::default();
-        has_more = looking.step(call, &mut batch).await;
+        looking.step(call, &mut batch).await;
         for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
             let text = values[width - 1].bytes().into_owned();
             bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;

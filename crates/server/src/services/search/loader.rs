@@ -1,0 +1,113 @@
+//! Puts into the rows of a query what only their documents have.
+
+use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
+use slotward_search::{Batch, Column, Definition, Dialect};
+use slotward_types::{Slot, slot_of};
+
+use super::Search;
+use super::shown::{source_of, value_at};
+use crate::platform::barrier::Inside;
+
+/// Documents that are read before others have their turns.
+pub(super) const LOADS_AT_ONCE: usize = 32;
+
+/// The key of each row. `None` if its document is gone.
+pub(super) type RowKeys = Vec<Option<Box<[u8]>>>;
+
+/// Completes a batch, one row after the other.
+pub(super) struct Loader {
+    /// Columns that only documents have, and where they have them.
+    sources: Vec<(usize, Box<[u8]>)>,
+    width: usize,
+    dialect: Dialect,
+    /// For each row that has had its turn, whether its document was there.
+    found: Vec<bool>,
+    waiting: std::vec::IntoIter<Option<Box<[u8]>>>,
+}
+
+impl Loader {
+    /// For rows with these columns and names.
+    pub(super) fn new(
+        definition: &Definition,
+        columns: &[Column],
+        names: &[Box<[u8]>],
+        dialect: Dialect,
+    ) -> Loader {
+        let sources = (columns.iter().zip(names).enumerate())
+            .filter(|(_, (column, _))| **column == Column::Load)
+            .map(|(at, (_, name))| (at, source_of(definition, name).into()));
+        let (sources, width) = (sources.collect(), columns.len());
+        Loader { sources, width, dialect, found: Vec::new(), waiting: Default::default() }
+    }
+
+    /// Whether rows lack anything.
+    pub(super) fn is_needed(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
+    /// Begins with a batch whose rows have these keys.
+    pub(super) fn begin(&mut self, keys: RowKeys) {
+        self.waiting = keys.into_iter();
+        self.found.clear();
+    }
+
+    /// The keys of the rows that are not complete yet.
+    pub(super) fn waiting(&self) -> &[Option<Box<[u8]>>] {
+        self.waiting.as_slice()
+    }
+
+    /// Completes the next row with the document at its key. After the last row, those without one leave the batch.
+    pub(super) fn put(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
+        let key = self.waiting.next().flatten();
+        let values = &mut batch.values[self.found.len() * self.width..];
+        let read = key.zip(view).and_then(|(key, view)| {
+            let found = view.key(&key);
+            let document = view.peek(&found)?;
+            for (at, source) in &self.sources {
+                values[*at] = value_at(&key, &document, source, self.dialect);
+            }
+            Some(())
+        });
+        self.found.push(read.is_some());
+        if self.waiting().is_empty() && self.found.contains(&false) {
+            let mut rows = self.found.iter();
+            let mut values = rows.clone().flat_map(|found| std::iter::repeat_n(found, self.width));
+            batch.rows.retain(|_| rows.next() == Some(&true));
+            batch.values.retain(|_| values.next() == Some(&true));
+        }
+    }
+
+    /// The slot of the next row's document, unless that is known to be gone.
+    pub(super) fn next_slot(&self) -> Option<Slot> {
+        self.waiting().first()?.as_deref().map(slot_of)
+    }
+
+    /// Completes some rows without waiting. False if it has come to a slot that is taken.
+    pub(super) fn try_some(
+        &mut self,
+        search: &Search,
+        inside: &Inside<'_>,
+        batch: &mut Batch,
+    ) -> bool {
+        prefetch(search.keyspace, inside, self.waiting());
+        for _ in 0..self.waiting().len().min(LOADS_AT_ONCE) {
+            match self.next_slot().map(|slot| search.keyspace.try_lock(slot)) {
+                Some(Some(guard)) => {
+                    self.put(Some(&mut search.view(&mut Locked::from(guard))), batch)
+                }
+                Some(None) => return false,
+                None => self.put(None, batch),
+            }
+        }
+        true
+    }
+}
+
+/// Has the processor fetch the next documents together.
+pub(super) fn prefetch(keyspace: &Keyspace, _: &Inside<'_>, keys: &[Option<Box<[u8]>>]) {
+    let next = keys.iter().take(LOADS_AT_ONCE).flatten();
+    let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();
+    for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
+        next.iter().for_each(|key| fetch(keyspace, DbIndex(0), key));
+    }
+}

@@ -1,0 +1,158 @@
+//! Threads on which long queries go on, so that their workers are free for other clients.
+//!
+//! Queries take turns there. A thread is started when one is needed, and ends when it has had nothing to do for long.
+
+use std::collections::VecDeque;
+use std::num::NonZero;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+use crate::platform::barrier::{Barrier, Participant};
+use crate::platform::threads::{Courtesy, answer_promptly};
+
+/// For so long a query runs before the next one that waits.
+const TURN: Duration = Duration::from_micros(250);
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Does a stretch of work. Says whether there is more.
+type Job = Box<dyn FnMut(&Participant) -> bool + Send>;
+
+/// The threads of a node.
+#[derive(Default)]
+pub(super) struct QueryThreads {
+    state: Mutex<State>,
+    has_jobs: Condvar,
+    /// One for each processor of the workers. None if there is only one processor: nobody would gain.
+    threads_max: OnceLock<usize>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Those that wait for their turn.
+    jobs: VecDeque<Job>,
+    /// How many have one now.
+    running: usize,
+    threads: usize,
+}
+
+impl QueryThreads {
+    /// Has stretches of the work done until one says that there are no more, and gives the work back. They end also when
+    /// nobody waits for it any longer. If there is no thread for it, it comes back as it is.
+    pub(super) async fn run<W: Send + 'static>(
+        self: &Arc<Self>,
+        barrier: &Arc<Barrier>,
+        work: W,
+        stretch: fn(&mut W, &Participant) -> bool,
+    ) -> W {
+        let (sender, done) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            if !self.provide_thread(&mut state, barrier) {
+                return work;
+            }
+            let mut own = Some((work, sender));
+            state.jobs.push_back(Box::new(move |participant| {
+                let ended =
+                    own.take_if(|(work, sender)| sender.is_closed() || !stretch(work, participant));
+                ended.map(|(work, sender)| sender.send(work)).is_none()
+            }));
+        }
+        self.has_jobs.notify_one();
+        done.await.expect("a thread ends only when there are no jobs")
+    }
+
+    /// Starts a thread for one more job, if all are busy and there may be more. Says whether there is any.
+    fn provide_thread(self: &Arc<Self>, state: &mut State, barrier: &Arc<Barrier>) -> bool {
+        let processors = || thread::available_parallelism().map_or(1, NonZero::get);
+        let most = *self
+            .threads_max
+            .get_or_init(|| Some(processors()).filter(|all| *all > 1).unwrap_or(0));
+        if state.threads < most.min(state.running + state.jobs.len() + 1) {
+            let (threads, barrier) = (self.clone(), barrier.clone());
+            let started = thread::Builder::new()
+                .name("query".into())
+                .spawn(move || threads.serve(&barrier.participant()));
+            state.threads += usize::from(started.is_ok());
+        }
+        state.threads > 0
+    }
+
+    fn serve(&self, participant: &Participant) {
+        // It does not stand back: on a busy machine queries would take a hundred times as long, and run out of time.
+        answer_promptly();
+        let (mut state, mut courtesy) = (self.state.lock(), Courtesy::among_equals());
+        loop {
+            let Some(mut job) = state.jobs.pop_front() else {
+                if self.has_jobs.wait_for(&mut state, IDLE_MAX).timed_out() && state.jobs.is_empty()
+                {
+                    state.threads -= 1;
+                    return;
+                }
+                continue;
+            };
+            state.running += 1;
+            let unfinished = MutexGuard::unlocked(&mut state, || {
+                let until = Instant::now() + TURN;
+                while job(participant) {
+                    courtesy.give_way();
+                    if Instant::now() >= until {
+                        return Some(job);
+                    }
+                }
+                None
+            });
+            state.running -= 1;
+            state.jobs.extend(unfinished);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    fn threads(most: usize) -> (Arc<QueryThreads>, Arc<Barrier>) {
+        let threads = QueryThreads { threads_max: most.into(), ..QueryThreads::default() };
+        (Arc::new(threads), Arc::default())
+    }
+
+    #[tokio::test]
+    async fn without_threads_the_work_comes_back_untouched() {
+        let (threads, barrier) = threads(0);
+        assert_eq!(threads.run(&barrier, 7, |_, _| panic!("nobody is to begin it")).await, 7);
+    }
+
+    #[tokio::test]
+    async fn one_thread_lets_all_queries_have_turns() {
+        let ((threads, barrier), is_over) = (threads(1), Arc::new(AtomicBool::new(false)));
+        let long =
+            threads.run(&barrier, is_over.clone(), |is_over, _| !is_over.load(Ordering::Relaxed));
+        let short = async {
+            let counted = threads.run(&barrier, 0, |count, _| {
+                *count += 1;
+                *count < 1000
+            });
+            assert_eq!(counted.await, 1000);
+            is_over.store(true, Ordering::Relaxed);
+        };
+        tokio::join!(biased; long, short);
+        assert_eq!(threads.state.lock().threads, 1);
+    }
+
+    #[tokio::test]
+    async fn work_that_nobody_waits_for_is_dropped() {
+        let ((threads, barrier), (held, dropped)) = (threads(1), oneshot::channel::<()>());
+        tokio::select! {
+            biased;
+            _ = threads.run(&barrier, held, |_, _| true) => panic!("it has no end"),
+            () = std::future::ready(()) => {}
+        }
+        assert!(dropped.await.is_err());
+    }
+}
