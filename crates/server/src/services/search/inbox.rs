@@ -4,7 +4,6 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use foldhash::quality::FixedState;
 use parking_lot::Mutex;
 
 use crate::services::pressure::Pressure;
@@ -13,6 +12,7 @@ use crate::services::pressure::Pressure;
 const KEY_BYTES: u64 = 4 << 10;
 
 /// Keys that wait to be indexed. Each is there once, however often it changes meanwhile.
+#[derive(Default)]
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
     /// How many keys were ever added.
@@ -21,18 +21,13 @@ pub(super) struct Inbox {
     pressure: Pressure,
 }
 
+#[derive(Default)]
 struct Queue {
     keys: VecDeque<Arc<[u8]>>,
-    known: HashSet<Arc<[u8]>, FixedState>,
+    known: HashSet<Arc<[u8]>>,
 }
 
 impl Inbox {
-    pub(super) fn new(seed: u64) -> Inbox {
-        let known = HashSet::with_hasher(FixedState::with_seed(seed));
-        let queue = Mutex::new(Queue { keys: VecDeque::new(), known });
-        Inbox { queue, added: AtomicU64::new(0), pressure: Pressure::default() }
-    }
-
     /// A key has changed. Its slot is held. Gives how many wait now.
     pub(super) fn add(&self, key: &[u8]) -> usize {
         let mut queue = self.queue.lock();
@@ -104,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_key_waits_once_and_in_the_place_of_its_first_change() {
-        let inbox = Inbox::new(1);
+        let inbox = Inbox::default();
         for key in ["a", "b", "a"] {
             inbox.add(key.as_bytes());
         }

@@ -120,7 +120,7 @@ impl Search {
             keyspace,
             lazy_free,
             catalog: RwLock::new(Catalog::new(seed)),
-            inbox: Inbox::new(seed),
+            inbox: Inbox::default(),
             feeding: Mutex::default(),
             in_flight: RwLock::default(),
             scanned: AtomicU64::new(0),
