@@ -88,6 +88,8 @@ LOADED = ["FT.AGGREGATE", "all", "*", "LOAD", "2", "@n", "@outside", "FILTER", "
 def test_rows_keep_their_values_when_documents_between_them_are_gone(node: Process) -> None:
     node.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
     node.call("EVAL", "for n = 0, ARGV[1] - 1, 10 do redis.call('PEXPIRE', 'doc:' .. n, 300) end", "0", str(DOCUMENTS))
+    # The index has them while they live. Only a look at the documents shows later that they are gone.
+    node.call("FT.INFO", "all")
     node.call("SET", "clock", "1", "PX", "300")
     eventually(lambda: not node.call("EXISTS", "clock"), "the end of the documents")
     assert node.call(*LOADED) == [1, ["count", str(DOCUMENTS - DOCUMENTS // 10)]]

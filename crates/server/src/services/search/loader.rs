@@ -11,9 +11,6 @@ use crate::platform::barrier::Inside;
 /// Documents that are read before others have their turns.
 pub(super) const LOADS_AT_ONCE: usize = 32;
 
-/// The key of each row. `None` if its document is gone.
-pub(super) type RowKeys = Vec<Option<Box<[u8]>>>;
-
 /// Completes a batch, one row after the other.
 pub(super) struct Loader {
     /// Columns that only documents have, and where they have them.
@@ -45,8 +42,8 @@ impl Loader {
         !self.sources.is_empty()
     }
 
-    /// Begins with a batch whose rows have these keys.
-    pub(super) fn begin(&mut self, keys: RowKeys) {
+    /// Begins with a batch whose rows have these keys. `None` stands for a document that is gone.
+    pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
         self.waiting = keys.into_iter();
         self.found.clear();
     }
