@@ -45,7 +45,7 @@ help:
 	@echo "make drill-history  ten drills, and whether the sentinels' history agrees with each to 50 ms"
 	@echo "make far       three sentinels and three nodes 150 ms from each other; MS=n (needs root)"
 	@echo "make failover  20 rounds of killing a master under writes; FAULT=stop|freeze|… ROUNDS=n"
-	@echo "make soak      10 000 seeds of the simulated control plane, 20 rounds of sentinels that meet"
+	@echo "make soak      10 000 seeds of the simulated control plane, 20 rounds of sentinels that meet, 16 checked histories; RUNS=n"
 	@echo "make fix       format, apply suggestions, write generated pages again"
 
 up: $(SLOTWARD)-built
@@ -186,6 +186,7 @@ soak: $(SLOTWARD)-built
 	@scripts/install.sh test
 	DISCOVERY_ROUNDS=20 .venv/bin/python -m pytest -q tests/test_discovery.py
 	.venv/bin/python -m pytest -q -s tests/move_kills.py
+	PYTHONPATH=tests .venv/bin/python -m consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
 
 # As root: every service of docker-compose.yml in a network namespace of its own, stopped, killed and
 # cut off in every way. `make drill ROUNDS=20`, `make drill T=partition`.
