@@ -7,7 +7,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-search-start bench-watching torture fuzz
+.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart test-upgrade bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-search-start bench-watching torture fuzz
 
 help:
 	@echo "make up        build, start 3 sentinels and 6 data nodes, form a cluster"
@@ -21,6 +21,7 @@ help:
 	@echo "make package   .deb, .rpm and archive of it, target/package"
 	@echo "make test-packages  install, upgrade and remove them in a fresh Debian (needs root)"
 	@echo "make test-chart     render deploy/helm/slotward and play a release's life (needs root)"
+	@echo "make test-upgrade   a rolling upgrade under writes; OLD=binary of the last release"
 	@echo "make bench-memory  resident bytes per key beside Redis and Valkey"
 	@echo "make bench-snapshots  what a snapshot costs, beside Redis and Valkey"
 	@echo "make bench-replication  what replicas cost, synchronisations, moves from and to Redis and Valkey"
@@ -103,6 +104,10 @@ test-packages:
 test-chart: $(SLOTWARD)-built
 	@scripts/install.sh test chart
 	PATH=$(CURDIR)/target/helm/bin:$$PATH .venv/bin/python -m pytest tests/test_chart.py tests/chart_life.py --no-header $(if $(T),-k $(T))
+
+test-upgrade: $(SLOTWARD)-built
+	@scripts/install.sh test
+	OLD=$(abspath $(OLD)) .venv/bin/python -m pytest tests/rolling_upgrade.py -s --no-header
 
 bench-memory: $(SLOTWARD)-built
 	@scripts/install.sh test

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use slotward_config::{Config, Settings};
-use slotward_sentinel::{Hosted, Monitor, Security, Sentinel, SentinelConfig};
+use slotward_sentinel::{Hosted, Monitor, Security, SentinelConfig};
 use slotward_server::{Host, HostedSentinel, SentinelSeat};
 use slotward_tls::Tls;
 use slotward_types::GRPC_PORT_OFFSET;
@@ -76,7 +76,7 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
     let announced =
         address(&slotward_config::SentinelAddress { host, port, grpc_port: announced_port });
     let tls = Tls::new(settings)?;
-    let sentinel = Sentinel::start(SentinelConfig {
+    let config = SentinelConfig {
         bind: bound_addresses(&settings.bind)?,
         port,
         grpc_port: Some(grpc_port),
@@ -89,8 +89,8 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),
         timing: Some(slotward_sentinel::timing(settings, None)),
         ..SentinelConfig::default()
-    })?;
-    sentinel.watch_voters(on_group);
+    };
+    let sentinel = slotward_sentinel::Embedded::start(config, on_group)?;
     let introduce = Box::new(sentinel.introducer());
     Ok(HostedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
 }

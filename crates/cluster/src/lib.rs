@@ -8,6 +8,8 @@
 //!
 //! **Invariant:** a map is replaced by one of a newer version or not at all.
 
+mod features;
+mod lineage;
 mod moves;
 mod patch;
 mod ranges;
@@ -18,7 +20,9 @@ mod topology;
 mod unmanaged;
 mod viewpoint;
 
-pub use moves::{Arrival, MOVES_MAX, Move, MoveId, Moves};
+pub use features::Features;
+pub use lineage::GENERATION_STEP;
+pub use moves::{Arrival, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
 pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use slotward_types::Epoch;
+use slotward_types::{Epoch, Slot};
 
 use crate::ranges::SlotRanges;
 use crate::topology::ShardId;
@@ -46,6 +46,15 @@ pub struct Arrival {
     pub slots: SlotRanges,
 }
 
+/// A shard's part in a move key by key (`CLUSTER SETSLOT`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OpenSlot {
+    /// The slot's keys leave for this shard.
+    Migrating(ShardId),
+    /// They come from this shard.
+    Importing(ShardId),
+}
+
 /// How many moves may run at once.
 pub const MOVES_MAX: usize = 256;
 
@@ -59,9 +68,17 @@ pub struct Moves {
     /// The verdict on staged copies, for whoever was not there when it was given: what a copy was
     /// staged for has arrived, or was cancelled. Holds every slot at most once.
     pub arrived: BTreeMap<MoveId, Arrival>,
+    /// Slots that move key by key, by shard and slot number. Stored apart, like `Topology::unmanaged`.
+    #[serde(skip)]
+    pub open: BTreeMap<(ShardId, u16), OpenSlot>,
 }
 
 impl Moves {
+    /// The slots that this shard migrates or imports key by key.
+    pub fn open_at(&self, shard: ShardId) -> impl Iterator<Item = (Slot, OpenSlot)> + '_ {
+        let of_shard = self.open.range((shard, 0)..=(shard, u16::MAX));
+        of_shard.filter_map(|((_, slot), open)| Some((Slot::new(u64::from(*slot)).ok()?, *open)))
+    }
     /// The running move of any of these slots.
     pub fn of_slots(&self, slots: &SlotRanges) -> Option<MoveId> {
         self.running.iter().find(|(_, begun)| begun.slots.intersects(slots)).map(|(&id, _)| id)

@@ -31,6 +31,7 @@ impl Topology {
             timing: self.timing.clone(),
             moves: self.moves.clone(),
             unmanaged: self.unmanaged.clone(),
+            features_used: self.features_used,
             ..Topology::default()
         };
         for kind in CommonKind::ALL {

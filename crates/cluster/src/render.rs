@@ -268,8 +268,9 @@ pub fn info(seen: &Seen<'_>, full_coverage: bool, traffic: &BusTraffic) -> Strin
     };
     let (suspected, failed) = (with_master(Liveness::Suspected), with_master(Liveness::Failed));
     let covered = assigned == usize::from(slotward_types::Slot::COUNT)
-        && !seen.topology.has_lost_shard(seen.health);
-    let ok = covered || (!full_coverage && assigned > 0);
+        && !seen.topology.has_failed_master(seen.health);
+    let is_waiting = seen.viewer.is_some_and(|me| seen.health.of(me).waiting);
+    let ok = covered || (!full_coverage && assigned > 0 && !is_waiting);
     let my_epoch = seen.viewer.map_or(Epoch(0), |me| {
         let node = seen.topology.nodes.get(&me).map_or(Epoch(0), |node| node.config_epoch);
         seen.topology.shard_of(me).map_or(node, |shard| seen.topology.config_epoch(shard))

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Serialize};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset, Slot};
 
+use crate::features::Features;
 use crate::moves::Moves;
 use crate::ranges::SlotRanges;
 use crate::unmanaged::Unmanaged;
@@ -188,6 +189,12 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// Whether it owns slots and all its members have failed.
+    pub fn is_lost(&self, health: &Health) -> bool {
+        let is_gone = |node: &NodeId| health.of(*node).liveness == Liveness::Failed;
+        !self.slots.is_empty() && self.members.iter().all(is_gone)
+    }
+
     /// The last change of master, if there was one.
     pub fn last_takeover(&self) -> Option<&Takeover> {
         self.takeovers.last()
@@ -366,6 +373,9 @@ pub struct Topology {
     /// Which search indexes there are. Kept like `unmanaged`.
     #[serde(skip)]
     pub indexes: Common,
+    /// The features that entries of the log have needed: a sentinel without them cannot join. Kept like `unmanaged`.
+    #[serde(skip)]
+    pub features_used: Features,
     /// Follows from the rest.
     #[serde(skip)]
     pub places: Places,
@@ -419,9 +429,18 @@ impl Topology {
 
     /// Whether slots belong to a shard of which nobody is left: no failover will serve them again.
     pub fn has_lost_shard(&self, health: &Health) -> bool {
-        let is_gone = |node: &NodeId| health.of(*node).liveness == Liveness::Failed;
-        let mut shards = self.shards.values();
-        shards.any(|shard| !shard.slots.is_empty() && shard.members.iter().all(is_gone))
+        self.shards.values().any(|shard| shard.is_lost(health))
+    }
+
+    /// Whether a shard that owns slots has no master that serves.
+    pub fn has_failed_master(&self, health: &Health) -> bool {
+        let has_failed = |shard: &Shard| {
+            let (seen, run) = (health.of(shard.master.node), self.nodes.get(&shard.master.node));
+            seen.liveness == Liveness::Failed
+                || seen.waiting
+                || run.is_some_and(|run| run.member() != shard.master)
+        };
+        self.shards.values().any(|shard| !shard.slots.is_empty() && has_failed(shard))
     }
 
     /// The shard that the node is a member of.
@@ -539,6 +558,8 @@ pub struct NodeHealth {
     pub offset: ReplOffset,
     /// Whether it is busy with a full synchronisation.
     pub loading: bool,
+    /// Whether it is the master of a shard and does not serve, although it is not down.
+    pub waiting: bool,
 }
 
 /// What is seen of the nodes; a node that is absent is taken to be online.

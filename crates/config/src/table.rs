@@ -732,6 +732,16 @@ settings! {
     zone: String = "zone", "" => row(Text).alias(&["availability-zone"]).at_start();
     /// Bytes a second that a move of slots copies at most; 0 is without a limit.
     slot_migration_bytes_per_second: u64 = "slot-migration-bytes-per-second", "0" => row(Memory(0, MAX));
+    /// Whether a master that persists by snapshots alone saves one before slots that move to it are committed.
+    slot_migration_save: bool = "slot-migration-save", "yes" => row(Bool);
+    /// Whether a replica outside the in-sync set is promoted when no member of the set is left. Loses writes: for caches.
+    stale_replica_failover: bool = "stale-replica-failover", "no" => row(Bool);
+    /// Whether data that no other node is known to have are written to `rollback/` before they are discarded.
+    rollback_files: bool = "rollback-files", "yes" => row(Bool);
+    /// Seconds after which a rollback file is removed.
+    rollback_max_age: u64 = "rollback-max-age", "604800" => row(Int(1, MAX));
+    /// Total size of rollback files beyond which the oldest are removed. The newest stays.
+    rollback_max_size: u64 = "rollback-max-size", "1gb" => row(Memory(0, MAX));
     /// Milliseconds between heartbeats to the sentinels.
     heartbeat_ms: u64 = "heartbeat-ms", "100" => row(Int(1, 60_000)).at_start();
     /// Milliseconds for which acknowledged heartbeats let a master accept writes.

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_cluster::{
-    CommonKind, Cut, ForClients, Member, MoveId, Node, NodeKind, ShardId, SlotRanges, Timing,
+    CommonKind, Cut, Features, ForClients, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
+    SlotRanges, Timing, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -191,6 +192,71 @@ pub enum Entry {
         /// Its epoch, as the proposer believes; of no account for a claim.
         epoch: Epoch,
     },
+    /// [`Entry::SetCommon`] as a delta: the new payload is the old one with its middle replaced.
+    PatchCommon {
+        /// Which payload.
+        kind: CommonKind,
+        /// The version that this changes.
+        version: u64,
+        /// Bytes kept at the start.
+        prefix: u64,
+        /// Bytes kept at the end.
+        suffix: u64,
+        /// What stands between them from now on.
+        middle: Vec<u8>,
+    },
+    /// `CLUSTER SETSLOT … MIGRATING|IMPORTING|STABLE`: the state belongs to the shard, so it survives a failover.
+    SetOpenSlot {
+        /// The shard's master.
+        by: Member,
+        /// The slot's number.
+        slot: u16,
+        /// Its state; none for `STABLE`.
+        open: Option<OpenSlot>,
+    },
+}
+
+impl Entry {
+    /// The version in an [`Entry::SetCommon`] that carries events for the cluster's history. No topology reaches it, so
+    /// sentinels that keep no history reject the entry and go on.
+    pub const HISTORY_VERSION: u64 = u64::MAX;
+
+    /// The entry that adds events, a JSON array of [`crate::ClusterEvent`], to the cluster's history.
+    pub fn history(events: Vec<u8>) -> Entry {
+        Entry::SetCommon {
+            kind: CommonKind::Functions,
+            version: Entry::HISTORY_VERSION,
+            payload: events,
+        }
+    }
+
+    /// What every sentinel has to support before this entry is appended.
+    pub fn needs(&self) -> Features {
+        match self {
+            Entry::Promote { basis: Basis::Forced, .. } => Features::FORCED_PROMOTION,
+            Entry::PatchCommon { .. } => Features::COMMON_DELTAS,
+            Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
+            _ => Features::NONE,
+        }
+    }
+
+    /// The same change as a delta against `topology`, if it replaces a payload and most of that stays.
+    pub fn as_delta(&self, topology: &Topology) -> Option<Entry> {
+        /// A shorter payload is not worth a delta.
+        const KEPT_BYTES_MIN: usize = 1024;
+        let Entry::SetCommon { kind, version, payload: new } = self else { return None };
+        let old = Some(topology.common(*kind)).filter(|old| old.version == *version)?;
+        let prefix = old.payload.iter().zip(new).take_while(|(a, b)| a == b).count();
+        let ends = old.payload[prefix..].iter().rev().zip(new[prefix..].iter().rev());
+        let suffix = ends.take_while(|(a, b)| a == b).count();
+        (prefix + suffix >= KEPT_BYTES_MIN).then(|| Entry::PatchCommon {
+            kind: *kind,
+            version: *version,
+            prefix: prefix as u64,
+            suffix: suffix as u64,
+            middle: new[prefix..new.len() - suffix].to_vec(),
+        })
+    }
 }
 
 /// What a node says of itself when it registers.
@@ -252,9 +318,15 @@ pub enum Basis {
     AllRestarted,
     /// The shard has never served.
     NeverServed,
+    /// An operator, or `stale-replica-failover`, accepts the loss of what a member outside the in-sync set lacks.
+    Forced,
 }
 
 impl Basis {
+    /// Whether the in-sync set starts over with the new master: no other member is known to hold what it holds.
+    pub fn resets_in_sync_set(self) -> bool {
+        matches!(self, Basis::AllRestarted | Basis::NeverServed | Basis::Forced)
+    }
     /// Whether the candidate may forget the promises it made to the master of the epoch that ends
     /// (never older ones: rule 6).
     pub fn waives_promises(self) -> bool {

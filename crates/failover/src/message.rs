@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{Health, Member, ShardId, Topology};
+use slotward_cluster::{Features, Health, Member, ShardId, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
 /// A sentinel: its number in the Raft group.
@@ -79,6 +79,14 @@ pub struct Heartbeat {
     pub serving: bool,
     /// The version of the topology it has.
     pub topology: u64,
+    /// What its version supports.
+    pub features: Features,
+    /// `stale-replica-failover`: it may be promoted from outside the in-sync set.
+    pub stale_failover: bool,
+    /// How many rollback files it keeps.
+    pub rollback_files: u32,
+    /// Whether it ignores the sentinels' topology because it knows a newer one.
+    pub ahead: bool,
 }
 
 /// A node to a sentinel, on its stream.
@@ -118,6 +126,8 @@ pub struct Ack {
     pub seq: u64,
     /// The epoch in which it counts towards a lease; none if it does not.
     pub lease: Option<Epoch>,
+    /// What all sentinels support.
+    pub features: Features,
 }
 
 /// "Promise this epoch: stop what you do in older ones, and say how far you are."
@@ -154,9 +164,11 @@ pub struct Prepared {
 pub enum FailoverMode {
     /// The master hands over: pauses, lets the successor catch up, consents.
     HandOver,
-    /// Without the master's consent (`FORCE`, and `TAKEOVER`, which cannot bypass the log here):
-    /// the sentinels revoke its epoch and wait its lease out.
+    /// Without the master's consent: the sentinels revoke its epoch and wait its lease out.
     Force,
+    /// The same for any member of the shard (`CLUSTER FAILOVER FORCE|TAKEOVER`). What a member outside the in-sync set
+    /// lacks is lost.
+    Takeover,
 }
 
 /// Somebody asks for a failover.

@@ -109,8 +109,10 @@ plants! {
     MoveCommitWithoutId = 11,
     /// The target proposes the commit before its in-sync set holds the slots.
     MoveSetNotAwaited = 11,
-    /// Whoever learns late that a move has begun starts its staged copy over.
-    MoveLateBegunWipes = 11,
+    /// A deposed master remembers what it had staged, and drops it when it is master again.
+MoveStagesOutliveEpoch = 11,
+/// The target commits a copy that is not on its disk.
+MoveDiskNotAwaited = 11,
     /// The target takes entries for a copy without looking at whose they are.
     MoveStreamUnchecked = 11,
     /// The owner of a slot is looked up before its lock is taken, and not again.

@@ -29,6 +29,8 @@ type Applied = Result<Vec<Change>, Rejected>;
 /// When the entry's condition does not hold.
 pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     assert!(index > topology.version, "entry {index} applied to version {}", topology.version);
+    // Also if it is refused: it is in the log.
+    topology.features_used = topology.features_used.union(entry.needs());
     let changes = match entry {
         Entry::Register(registration) => groups::register(topology, registration),
         Entry::Meet { by, host, port } => meet(topology, *by, host, *port),
@@ -69,7 +71,12 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
         Entry::CancelMove { id } => moves::cancel(topology, *id),
         Entry::Claim { group } => groups::claim(topology, group),
         Entry::Release { group, epoch } => groups::release(topology, group, *epoch),
+        Entry::PatchCommon { kind, version, prefix, suffix, middle } => {
+            common::patch(topology, *kind, *version, (*prefix, *suffix), middle)
+        }
+        Entry::SetOpenSlot { by, slot, open } => slots::set_open(topology, *by, *slot, *open),
     }?;
+    slots::close_settled(topology);
     let cancelled = moves::settle(topology);
     assert!(cancelled.is_empty() || !changes.is_empty(), "{entry:?} cancels, changing nothing");
     let changes = changes.into_iter().chain(cancelled).collect::<Vec<_>>();
@@ -481,6 +488,7 @@ fn promote(
                 && shard.in_sync.members.iter().all(|member| has_restarted(topology, *member))
         }
         Basis::NeverServed => shard.phase == Phase::New && shard.members.contains(&to.node),
+        Basis::Forced => shard.members.contains(&to.node),
     };
     if !allowed {
         return Err(Rejected::NotInSync);
@@ -496,8 +504,7 @@ fn promote(
         let surplus = shard.takeovers.len().saturating_sub(TAKEOVERS_MAX);
         shard.takeovers.drain(..surplus);
     }
-    if matches!(basis, Basis::AllRestarted | Basis::NeverServed) {
-        // Nobody else is known to hold what the new master holds.
+    if basis.resets_in_sync_set() {
         shard.in_sync.version += 1;
         shard.in_sync.members = BTreeSet::from([to]);
     }
@@ -512,7 +519,7 @@ fn promote(
 
 /// What holds of every promotion.
 fn check_promotion(before: &Shard, after: &Shard, basis: Basis) {
-    let starts_over = matches!(basis, Basis::AllRestarted | Basis::NeverServed);
+    let starts_over = basis.resets_in_sync_set();
     let named = before.in_sync.members.contains(&after.master) || starts_over;
     enforced!(3, named || is_broken(4), "{basis:?} of somebody outside the in-sync set");
     let kept = after.in_sync.members.is_superset(&before.in_sync.members) || starts_over;

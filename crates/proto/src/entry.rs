@@ -2,10 +2,12 @@
 
 use slotward_cluster::{CommonKind, Member, MoveId, ShardId, SlotRanges};
 use slotward_failover::{self as ours, Entry};
-use slotward_types::{Epoch, ReplOffset};
+use slotward_types::{Epoch, NodeId, ReplOffset};
 
 use crate::control as wire;
-use crate::topology::{common_kind, member, ranges_from_wire, ranges_to_wire};
+use crate::topology::{
+    common_kind, member, open_from_wire, open_to_wire, ranges_from_wire, ranges_to_wire,
+};
 use crate::{InvalidMessage, id_bytes, node_id, port, required};
 
 impl From<&Entry> for wire::Entry {
@@ -13,9 +15,7 @@ impl From<&Entry> for wire::Entry {
         use wire::entry::Entry as E;
         let entry = match entry {
             Entry::Register(registration) => E::Register(registration.into()),
-            Entry::Meet { by, host, port } => {
-                E::Meet(wire::Meet { by: id_bytes(*by), host: host.clone(), port: (*port).into() })
-            }
+            Entry::Meet { by, host, port } => meet(*by, host, *port),
             Entry::Forget { by, node } => {
                 E::Forget(wire::Forget { by: id_bytes(*by), node: id_bytes(*node) })
             }
@@ -64,19 +64,49 @@ impl From<&Entry> for wire::Entry {
                 begin_move(slots, (*source, *source_epoch), (*target, *target_epoch))
             }
             Entry::CommitMove { id, source_epoch, target_epoch, by } => {
-                E::CommitMove(wire::CommitMove {
-                    id: id.0,
-                    source_epoch: source_epoch.0,
-                    target_epoch: target_epoch.0,
-                    by: some(*by),
-                })
+                commit_move(*id, (*source_epoch, *target_epoch), *by)
             }
             Entry::CancelMove { id } => E::CancelMove(wire::CancelMove { id: id.0 }),
             Entry::Claim { group } => E::Claim(group.clone()),
             Entry::Release { group, epoch } => release(group, *epoch),
+            Entry::PatchCommon { kind, version, prefix, suffix, middle } => {
+                patch_common(*kind, *version, (*prefix, *suffix), middle)
+            }
+            Entry::SetOpenSlot { by, slot, open } => set_open_slot(*by, open_to_wire(*slot, *open)),
         };
         wire::Entry { entry: Some(entry) }
     }
+}
+
+fn meet(by: NodeId, host: &str, port: u16) -> wire::entry::Entry {
+    wire::entry::Entry::Meet(wire::Meet {
+        by: id_bytes(by),
+        host: host.to_owned(),
+        port: port.into(),
+    })
+}
+
+fn commit_move(id: MoveId, (source, target): (Epoch, Epoch), by: Member) -> wire::entry::Entry {
+    wire::entry::Entry::CommitMove(wire::CommitMove {
+        id: id.0,
+        source_epoch: source.0,
+        target_epoch: target.0,
+        by: some(by),
+    })
+}
+
+fn patch_common(
+    kind: CommonKind,
+    version: u64,
+    (prefix, suffix): (u64, u64),
+    middle: &[u8],
+) -> wire::entry::Entry {
+    let (kind, middle) = (wire::CommonKind::from(kind).into(), middle.to_vec());
+    wire::entry::Entry::PatchCommon(wire::PatchCommon { kind, version, prefix, suffix, middle })
+}
+
+fn set_open_slot(by: Member, open: wire::OpenSlot) -> wire::entry::Entry {
+    wire::entry::Entry::SetOpenSlot(wire::SetOpenSlot { by: some(by), open: Some(open) })
 }
 
 fn release(group: &str, epoch: Epoch) -> wire::entry::Entry {
@@ -123,13 +153,7 @@ impl TryFrom<wire::Entry> for Entry {
                 let by = member(by, "the entry's proposer")?;
                 Entry::Serve { shard: ShardId(shard), epoch: Epoch(epoch), by }
             }
-            E::SetInSync(set) => Entry::SetInSync {
-                shard: ShardId(set.shard),
-                epoch: Epoch(set.epoch),
-                version: set.version,
-                by: member(set.by, "the entry's proposer")?,
-                members: set.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
-            },
+            E::SetInSync(set) => set.try_into()?,
             E::Promote(promote) => Entry::Promote {
                 basis: basis_from_wire(promote.basis())?,
                 shard: ShardId(promote.shard),
@@ -154,10 +178,37 @@ impl TryFrom<wire::Entry> for Entry {
             E::CommitMove(commit) => commit.try_into()?,
             E::CancelMove(cancel) => Entry::CancelMove { id: MoveId(cancel.id) },
             E::Claim(group) => Entry::Claim { group },
+            E::PatchCommon(wire::PatchCommon { kind, version, prefix, suffix, middle }) => {
+                Entry::PatchCommon { kind: common_kind(kind)?, version, prefix, suffix, middle }
+            }
+            E::SetOpenSlot(set) => set.try_into()?,
             E::Release(wire::Release { group, epoch }) => {
                 Entry::Release { group, epoch: Epoch(epoch) }
             }
         })
+    }
+}
+
+impl TryFrom<wire::SetInSync> for Entry {
+    type Error = InvalidMessage;
+
+    fn try_from(set: wire::SetInSync) -> Result<Self, InvalidMessage> {
+        Ok(Entry::SetInSync {
+            shard: ShardId(set.shard),
+            epoch: Epoch(set.epoch),
+            version: set.version,
+            by: member(set.by, "the entry's proposer")?,
+            members: set.members.into_iter().map(Member::try_from).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl TryFrom<wire::SetOpenSlot> for Entry {
+    type Error = InvalidMessage;
+
+    fn try_from(set: wire::SetOpenSlot) -> Result<Self, InvalidMessage> {
+        let (slot, open) = open_from_wire(set.open)?;
+        Ok(Entry::SetOpenSlot { by: member(set.by, "the entry's proposer")?, slot, open })
     }
 }
 
@@ -241,6 +292,7 @@ fn basis_to_wire(basis: ours::Basis) -> wire::Basis {
         ours::Basis::Confirmed => wire::Basis::Confirmed,
         ours::Basis::AllRestarted => wire::Basis::AllRestarted,
         ours::Basis::NeverServed => wire::Basis::NeverServed,
+        ours::Basis::Forced => wire::Basis::Forced,
     }
 }
 
@@ -253,6 +305,7 @@ fn basis_from_wire(basis: wire::Basis) -> Result<ours::Basis, InvalidMessage> {
         wire::Basis::Confirmed => ours::Basis::Confirmed,
         wire::Basis::AllRestarted => ours::Basis::AllRestarted,
         wire::Basis::NeverServed => ours::Basis::NeverServed,
+        wire::Basis::Forced => ours::Basis::Forced,
     })
 }
 

@@ -44,6 +44,21 @@ impl From<InvalidMessage> for tonic::Status {
     }
 }
 
+/// A topology in the form in which nodes keep it on disk: that of the wire, so fields can be added.
+pub fn encode_topology(topology: &slotward_cluster::Topology) -> Vec<u8> {
+    prost::Message::encode_to_vec(&control::Topology::from(topology))
+}
+
+/// Reads what [`encode_topology`] has written.
+///
+/// # Errors
+/// When the bytes are no topology.
+pub fn decode_topology(bytes: &[u8]) -> Result<slotward_cluster::Topology, InvalidMessage> {
+    let wire: control::Topology =
+        prost::Message::decode(bytes).map_err(|_| InvalidMessage::Invalid("the topology"))?;
+    wire.try_into()
+}
+
 /// The part of a message that must be there.
 fn required<T>(part: Option<T>, name: &'static str) -> Result<T, InvalidMessage> {
     part.ok_or(InvalidMessage::Missing(name))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotward_cluster::{Member, ShardId, Topology, TopologyPatch};
+use slotward_cluster::{Features, Member, ShardId, Topology, TopologyPatch};
 use slotward_failover as ours;
 use slotward_types::{Epoch, Incarnation, Millis, ReplId, ReplOffset};
 
@@ -151,6 +151,10 @@ impl From<&ours::Heartbeat> for wire::Heartbeat {
             serving: beat.serving,
             topology: beat.topology,
             written: Some(beat.written.0),
+            features: beat.features.0,
+            stale_failover: beat.stale_failover,
+            rollback_files: beat.rollback_files,
+            ahead: beat.ahead,
         }
     }
 }
@@ -175,6 +179,10 @@ impl TryFrom<wire::Heartbeat> for ours::Heartbeat {
             history,
             written: beat.written.map_or(history.offset, ReplOffset),
             lease: Millis(beat.lease_ms),
+            features: Features(beat.features),
+            stale_failover: beat.stale_failover,
+            rollback_files: beat.rollback_files,
+            ahead: beat.ahead,
             serving: beat.serving,
             topology: beat.topology,
         })
@@ -257,9 +265,12 @@ impl From<ours::FailoverRequest> for wire::FailoverRequest {
             to: request.to.map(id_bytes),
             mode: match request.mode {
                 ours::FailoverMode::HandOver => wire::FailoverMode::HandOver,
-                ours::FailoverMode::Force => wire::FailoverMode::Force,
+                ours::FailoverMode::Force | ours::FailoverMode::Takeover => {
+                    wire::FailoverMode::Force
+                }
             }
             .into(),
+            takeover: request.mode == ours::FailoverMode::Takeover,
         }
     }
 }
@@ -274,6 +285,7 @@ impl TryFrom<wire::FailoverRequest> for ours::FailoverRequest {
             to: request.to.as_deref().map(node_id).transpose()?,
             mode: match request.mode() {
                 wire::FailoverMode::HandOver => ours::FailoverMode::HandOver,
+                wire::FailoverMode::Force if request.takeover => ours::FailoverMode::Takeover,
                 wire::FailoverMode::Force => ours::FailoverMode::Force,
                 wire::FailoverMode::Unspecified => {
                     return Err(InvalidMessage::Invalid("the failover's mode"));
@@ -291,6 +303,7 @@ impl From<ours::Ack> for wire::Ack {
             incarnation: ack.incarnation.0,
             seq: ack.seq,
             lease_epoch: ack.lease.map(|epoch| epoch.0),
+            features: ack.features.0,
         }
     }
 }
@@ -303,6 +316,7 @@ impl From<wire::Ack> for ours::Ack {
             incarnation: Incarnation(ack.incarnation),
             seq: ack.seq,
             lease: ack.lease_epoch.map(Epoch),
+            features: Features(ack.features),
         }
     }
 }

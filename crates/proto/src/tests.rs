@@ -277,7 +277,8 @@ fn what_sentinels_say_travels() {
         seq: 9,
         lease,
     };
-    let health = |liveness| NodeHealth { liveness, offset: ReplOffset(1), loading: true };
+    let health =
+        |liveness| NodeHealth { liveness, offset: ReplOffset(1), loading: true, waiting: true };
     let all = [Liveness::Online, Liveness::Suspected, Liveness::Failed];
     let all = (0u8..).zip(all).map(|(byte, liveness)| (id(byte), health(liveness)));
     let prepare = |catch_up| Prepare { shard: SHARD, epoch: EPOCH, catch_up };

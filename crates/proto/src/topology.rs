@@ -263,6 +263,7 @@ impl From<&ours::Topology> for wire::Topology {
             settings: Some((&topology.settings).into()),
             indexes: Some((&topology.indexes).into()),
             unmanaged: Some((&topology.unmanaged).into()),
+            features_used: topology.features_used.0,
         }
     }
 }
@@ -277,6 +278,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
         let shards = topology.shards.into_iter().map(ours::Shard::try_from);
         Ok(ours::Topology {
             places: ours::Places::default(),
+            features_used: ours::Features(topology.features_used),
             version: topology.version,
             nodes: nodes.map(|node| node.map(|node| (node.id, node))).collect::<Result<_, _>>()?,
             shards: shards
@@ -384,8 +386,39 @@ impl From<&ours::Moves> for wire::Moves {
             shard: arrival.shard.0,
             slots: ranges_to_wire(&arrival.slots),
         });
-        wire::Moves { ever: moves.ever, running: running.collect(), arrived: arrived.collect() }
+        let open = moves.open.iter().map(|((shard, slot), open)| wire::ShardOpenSlot {
+            shard: shard.0,
+            open: Some(open_to_wire(*slot, Some(*open))),
+        });
+        wire::Moves {
+            ever: moves.ever,
+            running: running.collect(),
+            arrived: arrived.collect(),
+            open: open.collect(),
+        }
     }
+}
+
+pub(crate) fn open_to_wire(slot: u16, open: Option<ours::OpenSlot>) -> wire::OpenSlot {
+    let state = open.map(|open| match open {
+        ours::OpenSlot::Migrating(to) => wire::open_slot::State::MigratingTo(to.0),
+        ours::OpenSlot::Importing(from) => wire::open_slot::State::ImportingFrom(from.0),
+    });
+    wire::OpenSlot { slot: slot.into(), state }
+}
+
+pub(crate) fn open_from_wire(
+    open: Option<wire::OpenSlot>,
+) -> Result<(u16, Option<ours::OpenSlot>), InvalidMessage> {
+    let open = required(open, "the open slot")?;
+    let slot = u16::try_from(open.slot).map_err(|_| InvalidMessage::Invalid("a slot"))?;
+    let state = open.state.map(|state| match state {
+        wire::open_slot::State::MigratingTo(to) => ours::OpenSlot::Migrating(ours::ShardId(to)),
+        wire::open_slot::State::ImportingFrom(from) => {
+            ours::OpenSlot::Importing(ours::ShardId(from))
+        }
+    });
+    Ok((slot, state))
 }
 
 impl TryFrom<wire::Moves> for ours::Moves {
@@ -407,7 +440,12 @@ impl TryFrom<wire::Moves> for ours::Moves {
             let ours = ours::Arrival { shard: ours::ShardId(arrival.shard), slots };
             Ok((ours::MoveId(arrival.id), ours))
         });
+        let open = moves.open.into_iter().map(|of_shard| {
+            let (slot, open) = open_from_wire(of_shard.open)?;
+            Ok(((ours::ShardId(of_shard.shard), slot), required(open, "the slot's state")?))
+        });
         Ok(ours::Moves {
+            open: open.collect::<Result<_, InvalidMessage>>()?,
             ever: moves.ever,
             running: running.collect::<Result<_, _>>()?,
             arrived: arrived.collect::<Result<_, _>>()?,
@@ -427,6 +465,7 @@ impl From<&ours::Health> for wire::Health {
             .into(),
             offset: health.offset.0,
             loading: health.loading,
+            waiting: health.waiting,
         });
         wire::Health { nodes: nodes.collect() }
     }
@@ -446,8 +485,8 @@ impl TryFrom<wire::Health> for ours::Health {
                 }
             };
             let offset = ReplOffset(node.offset);
-            let loading = node.loading;
-            Ok((node_id(&node.node)?, ours::NodeHealth { liveness, offset, loading }))
+            let (loading, waiting) = (node.loading, node.waiting);
+            Ok((node_id(&node.node)?, ours::NodeHealth { liveness, offset, loading, waiting }))
         });
         Ok(ours::Health(nodes.collect::<Result<_, _>>()?))
     }

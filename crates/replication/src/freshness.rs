@@ -21,6 +21,9 @@ pub struct Freshness {
 }
 
 impl Freshness {
+    /// Stands for the end of the log in the stamps of a master without a lease, which may have a successor. No log ends
+    /// there, and older replicas read it as an offset that they have reached.
+    pub const NO_LEASE: ReplOffset = ReplOffset(1);
     /// At `now`, a stamp came: its master's clock, and the end of its log then.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
         let ahead = now.0 as i64 - sent as i64;
@@ -29,7 +32,9 @@ impl Freshness {
         if self.ahead == ahead {
             self.shortest = Some((ahead, now));
         }
-        self.awaited.get_or_insert((sent, log_end));
+        if log_end != Freshness::NO_LEASE {
+            self.awaited.get_or_insert((sent, log_end));
+        }
     }
 
     /// The replica has applied the log up to here. Gives the moment, by our clock, whose data it has for

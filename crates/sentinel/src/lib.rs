@@ -18,6 +18,7 @@ mod config;
 mod control;
 mod discovery;
 mod disk;
+mod embedded;
 mod http;
 mod link;
 mod process;
@@ -33,6 +34,7 @@ pub use config::{
     Hosted, InvalidConfig, Monitor, Security, SentinelAddress, SentinelConfig, timing,
 };
 pub use control::RevocationsError;
+pub use embedded::Embedded;
 pub use process::{Sentinel, SentinelError, run};
 pub use raft::{GroupError, WalError};
 

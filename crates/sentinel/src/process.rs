@@ -264,6 +264,11 @@ impl Sentinel {
         drop(self.raft);
         tracing::info!("stopped");
     }
+
+    /// Whether its disk has failed, so that it takes no part any more.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.is_reported()
+    }
 }
 
 /// Lines of the log say which sentinel writes them. One inside a node leaves that to the node.

@@ -26,6 +26,11 @@ impl Failure {
         });
     }
 
+    /// Whether anything has failed.
+    pub(crate) fn is_reported(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
     /// Waits for the first reason.
     pub(crate) async fn reported(&self) -> String {
         let mut reports = self.0.subscribe();

@@ -7,6 +7,8 @@
 //!   "version": 41,              version of the topology (index of its last log entry)
 //!   "epoch": 3,                 highest epoch in use
 //!   "slots_assigned": 16384,
+//!   "quorum": bool,             it hears a leader and a majority of the voters
+//!   "features": ["open-slots"], what all sentinels support
 //!   "term": 5,                  Raft term
 //!   "leader": "127.0.0.1:26379" or null,
 //!   "me": "127.0.0.1:26380",    the sentinel that answers
@@ -40,7 +42,10 @@
 //!   "link": "none" | "down" | "syncing" | "up" | "gone" or null,
 //!   "serving": bool,            accepts writes, as of its last heartbeat
 //!   "lease_ms_left",            of a lease that began with its last heartbeat; 0 if not serving
-//!   "topology"                  the version it has
+//!   "topology",                 the version it has
+//!   "ahead": bool,              it knows a newer topology than the sentinels, and ignores theirs
+//!   "features",                 what its version supports
+//!   "rollback_files"            how many it keeps
 //! }
 //! ```
 
@@ -63,7 +68,9 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "version": topology.version,
         "epoch": topology.current_epoch().0,
         "slots_assigned": topology.slots_assigned(),
-        "term": view.group.term,
+        "quorum": view.can_decide(),
+    "features": view.features.names(),
+    "term": view.group.term,
         "leader": leader.map(|leader| &leader.resp),
         "me": me.resp,
         "timing": {
@@ -177,6 +184,8 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
     let silence = status.map_or(0, |status| status.silence.0);
     let lag = master
         .and_then(|master| Some(offset(view, master)?.saturating_sub(offset(view, node.id)?)));
+    // The leader applies an entry before any node hears of it.
+    let is_current = view.group.leading && view.can_decide();
     let lease = beat.filter(|beat| beat.serving).map_or(0, |b| b.lease.0.saturating_sub(silence));
     json!({
         "id": node.id.to_string(),
@@ -213,5 +222,8 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         "serving": beat.is_some_and(|beat| beat.serving),
         "lease_ms_left": lease,
         "topology": beat.map(|beat| beat.topology),
+    "ahead": beat.is_some_and(|beat| beat.ahead || (is_current && beat.topology > view.topology.version)),
+    "features": beat.map(|beat| beat.features.names()),
+    "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
     })
 }

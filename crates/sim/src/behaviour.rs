@@ -223,3 +223,31 @@ fn nobody_waits_for_the_copies_of_a_dead_master() {
     assert!(out, "it is still to acknowledge:\n{}", world.picture());
     comes_together(&mut world);
 }
+
+#[test]
+fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
+    for seed in 0..10 {
+        let (mut world, master) = formed(seed, 2);
+        let replica = world.nodes().find(|node| *node != master).expect("there are two");
+        world.freeze(replica);
+        world.run_for(3_000);
+        world.kill(master);
+        world.thaw(replica);
+        world.run_for(5_000);
+        assert_eq!(world.master(0), None, "seed {seed}: promoted without being asked");
+        world.tell_node(replica, NodeEvent::FailoverWished(FailoverMode::Takeover));
+        successor(&mut world, master);
+        assert!(had(&world, Basis::Forced), "{:?}", world.promotions());
+        world.heal();
+        comes_together(&mut world);
+    }
+}
+
+#[test]
+fn a_clone_is_refused_only_while_the_original_runs() {
+    let (mut world, master) = formed(1, 2);
+    assert!(world.refuses_clone_of(master));
+    world.power_off(master);
+    world.run_for(500);
+    assert!(!world.refuses_clone_of(master), "a restart after a power cut would be refused");
+}

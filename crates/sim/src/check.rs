@@ -27,7 +27,7 @@ pub(crate) struct Watch {
     pub(crate) violation: Option<String>,
     shards: Vec<Promised>,
     /// The newest epoch that each node has acted in.
-    acted: BTreeMap<Proc, Epoch>,
+    pub(crate) acted: BTreeMap<Proc, Epoch>,
     /// (time, node, epoch) whenever a node began to accept writes.
     pub(crate) served: Vec<(u64, Proc, Epoch)>,
     pub(crate) replies: u64,

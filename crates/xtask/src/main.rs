@@ -7,6 +7,7 @@
 mod edges;
 mod functions;
 mod layers;
+mod machines;
 mod run;
 mod tidy;
 mod walk;

@@ -126,9 +126,17 @@ fn promoted(
     is_down: &impl Fn(NodeId) -> bool,
 ) -> ClusterEvent {
     let (to, from) = (address_of(after, shard.master.node), address_of(before, old.master.node));
-    let why = if is_down(old.master.node) { "which is not heard" } else { "which handed over" };
     let takeover = shard.last_takeover().filter(|takeover| takeover.epoch == shard.epoch);
     let cut = takeover.map(|takeover| takeover.cut);
+    // From the log where it can be, so that every sentinel reports the same.
+    let has_restarted =
+        after.nodes.get(&old.master.node).is_some_and(|node| node.member() != old.master);
+    let why = match cut.map(|cut| cut.exact) {
+        Some(true) => "which handed over",
+        _ if has_restarted => "which has restarted",
+        None if !is_down(old.master.node) => "which handed over",
+        _ => "which is not heard",
+    };
     let lost = match cut.map(|cut| (cut.lost_bytes(), cut.exact)) {
         None | Some((0, false)) => String::new(),
         Some((0, true)) => "; nothing is lost".to_owned(),

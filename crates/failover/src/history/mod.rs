@@ -66,6 +66,10 @@ pub enum EventKind {
     Indexes,
     /// Another sentinel leads.
     Leader,
+    /// A node has written data that it had to discard to a rollback file.
+    Rollback,
+    /// The sentinel group was rebuilt from the topology that the nodes keep.
+    Rebuilt,
     /// One that only a later version knows.
     #[serde(untagged)]
     Other(String),
@@ -174,7 +178,10 @@ impl ClusterEvent {
     /// Whether both sentinels that tell these speak of the same. They may have noticed it at other moments.
     pub fn is_same(&self, other: &ClusterEvent) -> bool {
         let who = |event: &ClusterEvent| (event.shard.clone(), event.node.clone(), event.epoch);
-        let is_decision = self.version > 0 || other.version > 0;
+        // These happen once in an epoch, however they are worded.
+        let is_unique =
+            matches!(self.kind, EventKind::Promoted | EventKind::Confirmed | EventKind::Lost);
+        let is_decision = (self.version > 0 || other.version > 0) && !is_unique;
         self.kind == other.kind
             && who(self) == who(other)
             && (!is_decision || self.text == other.text)

@@ -16,10 +16,10 @@
 //! There is no message in which one side tells the other the verdict, and no timeout that stands in
 //! for it: a source that waited too long proposes a cancel and goes on waiting.
 //!
-//! A replica follows the records of its log and decides nothing. When it becomes master, the
-//! topology of its epoch knows the verdict on every copy it finds staged: what the copy was staged
-//! for has *arrived*, or was cancelled by the new epoch itself. So it installs or drops it, and that
-//! too goes through its log.
+//! A copy is staged in place: its keys enter the data set and the log as ordinary writes, in slots that the shard does
+//! not serve. So replicas, snapshots and the append-only log have them without knowing of moves, and the topology
+//! alone says what is visible. Which copies are staged is known only to the master, for one epoch. A new master
+//! serves the slots that the topology gives its shard, and removes the keys of all others.
 //!
 //! **Invariants:** a paused source serves the slots again only after a cancel; a staged copy is
 //! visible only after a commit of exactly its move; a node that may execute for a slot holds all of
@@ -34,7 +34,7 @@ pub use stages::{MoveRecord, Piece, Stage, StageKey, Stages};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotward_cluster::{Member, MoveId, Shard, ShardId, SlotRanges, Topology};
+use slotward_cluster::{Member, MoveId, OpenSlot, Shard, ShardId, SlotRanges, Topology};
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
 use crate::entry::Entry;
@@ -68,6 +68,10 @@ pub struct MoveData {
     pub end: ReplOffset,
     /// As a master: up to where all that may be promoted hold it.
     pub held: ReplOffset,
+    /// Up to where a restart would find it in a snapshot or the append-only log; the end for a node without files.
+    pub saved: ReplOffset,
+    /// Up to where the append-only log is on disk; the end for a node without one.
+    pub synced: ReplOffset,
 }
 
 /// What happens to a node.
@@ -81,10 +85,7 @@ pub enum MoveEvent {
     BecameMaster(Epoch),
     /// It is not, or not any more.
     NotMaster,
-    /// As a replica: this record was taken from the master's log.
-    Replicated(MoveRecord),
-    /// As a replica: the data set was replaced, and this is staged in it.
-    Replaced(Stages),
+
     /// As a source: the pause is in force; nothing after this offset touches the slots.
     Paused {
         /// Of which move.
@@ -191,6 +192,13 @@ pub enum MoveEffect {
         /// Which move.
         id: MoveId,
     },
+    /// Put the log on disk up to its end, in a snapshot if `whole` and there is no append-only log.
+    Flush {
+        /// For which move.
+        id: MoveId,
+        /// Whether [`MoveData::saved`] is waited for, and not only [`MoveData::synced`].
+        whole: bool,
+    },
     /// Refuse or end this incoming connection.
     RefuseStream {
         /// For which move.
@@ -238,6 +246,8 @@ pub struct MoveMachine {
     stages: Stages,
     sources: BTreeMap<MoveId, Source>,
     targets: BTreeMap<MoveId, Target>,
+    /// Slots of moves from or to this shard that this run has seen. Another shard has the keys that they left here.
+    moved: SlotRanges,
 }
 
 /// Appends to the log, and follows it.
@@ -247,11 +257,17 @@ fn record(stages: &mut Stages, effects: &mut Vec<MoveEffect>, record: MoveRecord
 }
 
 impl MoveMachine {
-    /// A node that starts, with what is staged in the data set it kept.
-    pub fn new(config: MoveConfig, stages: Stages) -> Self {
-        let (sources, targets) = (BTreeMap::new(), BTreeMap::new());
-        let topology = Arc::default();
-        MoveMachine { config, topology, acting: None, stages, sources, targets }
+    /// A node that starts.
+    pub fn new(config: MoveConfig) -> Self {
+        MoveMachine {
+            config,
+            topology: Arc::default(),
+            acting: None,
+            stages: Stages::default(),
+            sources: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            moved: SlotRanges::new(),
+        }
     }
 
     /// Takes one event in.
@@ -333,14 +349,7 @@ impl MoveMachine {
                 self.acting = None;
                 self.abandon(effects);
             }
-            MoveEvent::Replicated(record) => {
-                assert!(self.acting.is_none(), "a master replicates {record:?}");
-                self.stages.apply(&record);
-            }
-            MoveEvent::Replaced(stages) => {
-                assert!(self.acting.is_none(), "a master's data set is replaced");
-                self.stages = stages;
-            }
+
             MoveEvent::Paused { id, end } => {
                 if let Some(source) = self.sources.get_mut(&id) {
                     source.on_paused(end, effects);
@@ -406,27 +415,38 @@ impl MoveMachine {
         self.acting = Some(epoch);
         let Some((shard, _)) = self.mastered() else { return };
         // Data of slots that left, which the master that was to drop it may not have dropped.
-        let mut left = SlotRanges::new();
+        let mut foreign = SlotRanges::new();
         let others = self.topology.shards.values().filter(|other| other.id != shard.id);
-        others.for_each(|other| left.extend(&other.slots));
+        others.for_each(|other| foreign.extend(&other.slots));
+        let open = self.topology.moves.open_at(shard.id);
+        let imported = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
+        foreign.remove(&imported.map(|(slot, _)| slot).collect());
+        let left = foreign.common(&self.moved);
+        foreign.remove(&left);
         if !left.is_empty() {
             record(&mut self.stages, effects, MoveRecord::Leave { slots: left });
+        }
+        if !foreign.is_empty() {
+            record(&mut self.stages, effects, MoveRecord::Discard { slots: foreign });
         }
         self.follow_log(now, effects);
     }
 
-    /// Forgets what it did as the master of an epoch. What it staged stays: the log owns it.
+    /// Forgets what it did as the master of an epoch. The keys that it staged stay; the next master decides about them.
     fn abandon(&mut self, effects: &mut Vec<MoveEffect>) {
         for &id in self.sources.keys() {
             effects.push(MoveEffect::CloseStream { id });
         }
         self.sources.clear();
         self.targets.clear();
+        if !planted(Plant::MoveStagesOutliveEpoch) {
+            self.stages = Stages::default();
+        }
     }
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
-        let before = std::mem::replace(&mut self.topology, topology);
-        self.plant_wiping(&before);
+        self.topology = topology;
+        self.note_moved();
         // Deposed: nothing is resumed and nothing settled; the slots are refused by `admit`, and
         // the order to step down follows.
         if self.mastered().is_some() {
@@ -436,12 +456,12 @@ impl MoveMachine {
         }
     }
 
-    /// A broken node starts the copy over when it hears of a move that has begun since `before`.
-    fn plant_wiping(&mut self, before: &Topology) {
-        if stages::may_be_wiped() {
-            let new = |id: &MoveId| id.0 > before.moves.ever;
-            let running = &self.topology.moves.running;
-            self.stages.0.retain(|key, _| !(new(&key.id) && running.contains_key(&key.id)));
+    fn note_moved(&mut self) {
+        let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
+        self.moved.remove(&self.moved.common(&shard.slots));
+        let running = self.topology.moves.running.values();
+        for begun in running.filter(|begun| [begun.source, begun.target].contains(&shard.id)) {
+            self.moved.extend(&begun.slots);
         }
     }
 

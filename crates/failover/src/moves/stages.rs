@@ -1,12 +1,10 @@
-//! What a shard has staged, as its log tells: the same at its master and at every replica.
+//! What the master of a shard has staged in its epoch.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use slotward_cluster::{MoveId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
-
-use crate::plant::{Plant, planted};
 
 /// Names a staged copy. The epoch says whose data it is: a later master of the source may have
 /// another history.
@@ -32,10 +30,10 @@ pub enum Piece {
     Final(ReplOffset),
 }
 
-/// What enters the log of a shard about slots on their way. Replicas get it as they get all else.
+/// What a master does to its data about slots on their way. Replicas get the resulting writes, not the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveRecord {
-    /// A copy begins, from nothing: what an earlier attempt staged for the same move goes.
+    /// A copy begins, from nothing: the keys that the slots hold go.
     Begin {
         /// For which move.
         key: StageKey,
@@ -51,8 +49,7 @@ pub enum MoveRecord {
         /// The piece, with its data.
         piece: Piece,
     },
-    /// These slots of the staged copy become part of the data set, in the place of whatever it
-    /// held for them; the rest of the copy goes.
+    /// The staged copy is served from now on.
     Install {
         /// Of which move.
         key: StageKey,
@@ -64,8 +61,13 @@ pub enum MoveRecord {
         /// Of which move.
         key: StageKey,
     },
-    /// The data of these slots goes: they belong to somebody else.
+    /// The keys of these slots go: their owner has them.
     Leave {
+        /// Which slots.
+        slots: SlotRanges,
+    },
+    /// The keys of these slots go, and their owner is not known to have them: to a rollback file first.
+    Discard {
         /// Which slots.
         slots: SlotRanges,
     },
@@ -141,11 +143,6 @@ impl Stage {
     }
 }
 
-/// Whether a copy can be gone in the middle, which only a planted bug brings about.
-pub(super) fn may_be_wiped() -> bool {
-    planted(Plant::MoveLateBegunWipes)
-}
-
 /// Everything that is staged at a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stages(pub(super) BTreeMap<StageKey, Stage>);
@@ -163,19 +160,14 @@ impl Stages {
                 self.0.insert(*key, stage);
             }
             MoveRecord::Piece { key, piece } => {
-                let Some(stage) = self.0.get_mut(key) else {
-                    return assert!(
-                        may_be_wiped(),
-                        "a piece of {key:?}, of which there is no copy"
-                    );
-                };
+                let stage = self.0.get_mut(key).expect("a piece belongs to a copy that has begun");
                 assert!(stage.continues_with(*piece), "{piece:?} does not fit to {stage:?}");
                 stage.take(*piece);
             }
             MoveRecord::Install { key, .. } | MoveRecord::Drop { key } => {
                 self.0.remove(key);
             }
-            MoveRecord::Leave { .. } => {}
+            MoveRecord::Leave { .. } | MoveRecord::Discard { .. } => {}
         }
     }
 

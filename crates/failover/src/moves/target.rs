@@ -27,8 +27,13 @@ impl Mark {
         }
     }
 
-    fn is_held(self, data: MoveData) -> bool {
-        matches!(self, Mark::At(offset) if offset <= data.held)
+    fn is_before(self, end: ReplOffset) -> bool {
+        matches!(self, Mark::At(offset) if offset <= end)
+    }
+
+    /// Whether it is on disk, which has the log up to `end`.
+    fn is_on_disk(self, end: ReplOffset) -> bool {
+        self.is_before(end) || planted(Plant::MoveDiskNotAwaited)
     }
 }
 
@@ -128,6 +133,10 @@ impl Target {
             }
         };
         record(stages, effects, MoveRecord::Piece { key, piece: staged });
+        if let Piece::Part(_, Some(_)) | Piece::Final(_) = piece {
+            effects
+                .push(MoveEffect::Flush { id: self.id, whole: !matches!(piece, Piece::Final(_)) });
+        }
         true
     }
 
@@ -149,7 +158,8 @@ impl Target {
         effects: &mut Vec<MoveEffect>,
     ) {
         let upto = self.upto;
-        let held = self.snapshot.is_held(data);
+        // The source removes the keys after the commit, and its next snapshot lacks them.
+        let held = self.snapshot.is_before(data.held) && self.snapshot.is_on_disk(data.saved);
         let told = |upto| {
             self.told.is_some_and(|(before, was_held, at)| {
                 (before, was_held) == (upto, held) && now.since(at) < config.retry
@@ -188,7 +198,8 @@ impl Target {
             Mark::Absent => false,
             _ if planted(Plant::MoveSetNotAwaited) => true,
             Mark::Appended => !config.in_sync,
-            Mark::At(_) => !config.in_sync || self.sealed.is_held(data),
+            Mark::At(_) if !config.in_sync => true,
+            Mark::At(_) => self.sealed.is_before(data.held) && self.sealed.is_on_disk(data.synced),
         }
     }
 }

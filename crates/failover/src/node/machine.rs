@@ -3,6 +3,7 @@
 //! After every event [`NodeMachine::settle`] compares what the node does with what the topology and
 //! its own promises allow, raises the durable epoch first, and acts only when that is on disk.
 
+mod heartbeat;
 mod release;
 mod rules;
 mod stop;
@@ -10,7 +11,9 @@ mod stop;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use slotward_cluster::{Member, NodeKind, Phase, Shard, ShardId, Takeover, Timing, Topology};
+use slotward_cluster::{
+    Features, Member, NodeKind, Phase, Shard, ShardId, Takeover, Timing, Topology,
+};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::master::{FOR_EVER, Mastership};
@@ -19,15 +22,15 @@ use super::{
 };
 use crate::entry::Entry;
 use crate::message::{
-    Ack, FailoverMode, FailoverRequest, Heartbeat, History, LeaseAck, LeasePing, LinkState,
-    NodeRole, Prepare, Prepared, SentinelId, ToNode, ToSentinel,
+    Ack, FailoverMode, FailoverRequest, History, LeaseAck, LeasePing, LinkState, NodeRole, Prepare,
+    Prepared, SentinelId, ToNode, ToSentinel,
 };
 use crate::plant::enforced;
 use crate::promise_for;
 use stop::Stopping;
 
-/// How many heartbeats are remembered for their acknowledgements.
-const SENT_MAX: usize = 256;
+/// For how long all topologies that arrive may be outdated: a sentinel that starts replays its log.
+const BEHIND_GRACE: Millis = Millis(1000);
 /// For how long after it began to serve a master says at once that it has executed its first write.
 const FIRST_WRITE_WAIT: Millis = Millis(10_000);
 
@@ -76,6 +79,10 @@ pub struct NodeMachine {
     config: NodeConfig,
     started: Millis,
     topology: Option<Arc<Topology>>,
+    /// Since when the only topologies that arrive are outdated.
+    behind_since: Option<Millis>,
+    /// What all sentinels support.
+    features: Features,
     timing: Timing,
     voters: u32,
     sentinels: BTreeSet<SentinelId>,
@@ -143,6 +150,8 @@ impl NodeMachine {
         NodeMachine {
             started: now,
             topology: None,
+            behind_since: None,
+            features: Features::NONE,
             timing: Timing::default(),
             voters: config.sentinels,
             sentinels: BTreeSet::new(),
@@ -270,6 +279,16 @@ impl NodeMachine {
         self.topology.as_ref()
     }
 
+    /// What all sentinels support, as the last one to answer has said.
+    pub fn features(&self) -> Features {
+        self.features
+    }
+
+    /// Whether the sentinels know less than this node: their folders were lost, or restored from old copies.
+    pub fn is_ahead(&self, now: Millis) -> bool {
+        self.behind_since.is_some_and(|since| now.since(since) >= BEHIND_GRACE)
+    }
+
     fn me(&self) -> NodeId {
         self.member().node
     }
@@ -390,7 +409,7 @@ impl NodeMachine {
     ) {
         match message {
             ToNode::Ack(ack) => self.on_ack(now, ack),
-            ToNode::Topology(topology) => self.on_topology(topology, effects),
+            ToNode::Topology(topology) => self.on_topology(now, topology, effects),
             // For the shell, which shows it.
             ToNode::Health(_) => {}
             ToNode::Prepare(prepare) => self.on_prepare(data, from, prepare, effects),
@@ -402,6 +421,10 @@ impl NodeMachine {
             return;
         }
         self.voters = self.voters.max(ack.voters);
+        if ack.voters > 0 {
+            self.features = ack.features;
+        }
+
         let Acting::Master(master) = &mut self.acting else { return };
         // Rule 8: only what was sent in this epoch, by this run, and acknowledged in it.
         let sent =
@@ -413,10 +436,19 @@ impl NodeMachine {
         }
     }
 
-    fn on_topology(&mut self, topology: Arc<Topology>, effects: &mut Vec<NodeEffect>) {
+    fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<NodeEffect>) {
         if self.topology.as_ref().is_some_and(|known| known.version >= topology.version) {
             return;
         }
+        // Acting on it would serve slots that have moved away, and discard those that have arrived.
+        let known = self.topology.as_ref().or(self.config.last_topology.as_ref());
+        let is_placed = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
+        if known.filter(is_placed).is_some_and(|known| topology.is_behind(known)) {
+            self.behind_since.get_or_insert(now);
+            return;
+        }
+        self.behind_since = None;
+        self.config.last_topology = None;
         self.timing = topology.timing.clone();
         self.topology = Some(Arc::clone(&topology));
         if let (Acting::Master(master), Some(shard)) =
@@ -791,7 +823,9 @@ impl NodeMachine {
     fn announce_lease(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let until = match (&self.acting, self.shard()) {
             (Acting::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
-                Some((master.epoch, master.lease_until(shard, &self.timing, self.majority())))
+                let until =
+                    master.lease_until(shard, &self.timing, self.majority(), data.stale_failover);
+                Some((master.epoch, until))
             }
             _ => None,
         };
@@ -885,70 +919,16 @@ impl NodeMachine {
     }
 
     fn on_failover_wished(&mut self, mode: FailoverMode, effects: &mut Vec<NodeEffect>) {
-        let Some(shard) = self.shard().filter(|_| self.role() == NodeRole::Replica) else { return };
+        let may_ask = match self.role() {
+            NodeRole::Replica => true,
+            // It has answered a failover that found no successor, or is a master that has restarted.
+            NodeRole::Halted => mode == FailoverMode::Takeover,
+            NodeRole::Master | NodeRole::Unassigned => false,
+        };
+        let Some(shard) = self.shard().filter(|_| may_ask) else { return };
         let request =
             FailoverRequest { shard: shard.id, epoch: shard.epoch, to: Some(self.me()), mode };
         effects.push(NodeEffect::Broadcast(ToSentinel::Failover(request)));
-    }
-
-    /// A heartbeat goes out as soon as a new master has executed a write: so the sentinels know the moment.
-    fn notice_first_write(&mut self, now: Millis, data: DataPlane) {
-        if self
-            .first_write
-            .take_if(|first| data.written > first.written || now >= first.until)
-            .is_some()
-        {
-            self.beat_now = true;
-        }
-    }
-
-    fn beat(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        if now < self.beat_at && !self.beat_now {
-            return;
-        }
-        self.beat_now = false;
-        self.beat_at = now + self.timing.heartbeat;
-        if let Acting::Master(master) = &self.acting {
-            effects.push(NodeEffect::PingReplicas(LeasePing {
-                from: self.member(),
-                epoch: master.epoch,
-                sent: now,
-                lease: self.timing.lease,
-            }));
-        }
-        if self.sentinels.is_empty() {
-            return;
-        }
-        self.seq += 1;
-        self.sent.push_back((self.seq, self.epoch(), now));
-        if self.sent.len() > SENT_MAX {
-            self.sent.pop_front();
-        }
-        effects.push(NodeEffect::Broadcast(ToSentinel::Heartbeat(self.heartbeat(data))));
-    }
-
-    fn heartbeat(&self, data: DataPlane) -> Heartbeat {
-        let link = match (&self.acting, &self.loss) {
-            (Acting::Replica { link, .. }, _) => *link,
-            (Acting::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
-            _ => LinkState::None,
-        };
-        let shard = self.shard().map(|shard| shard.id);
-        Heartbeat {
-            from: self.member(),
-            seq: self.seq,
-            shard,
-            epoch: self.epoch(),
-            promised: if self.durable.shard == shard { self.durable.epoch } else { Epoch(0) },
-            role: self.role(),
-            repl_id: data.repl_id,
-            history: History { epoch: self.history_epoch, offset: data.offset },
-            written: data.written,
-            link,
-            lease: self.timing.lease,
-            serving: self.announced.is_some(),
-            topology: self.topology.as_ref().map_or(0, |topology| topology.version),
-        }
     }
 }
 

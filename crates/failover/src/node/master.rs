@@ -169,8 +169,20 @@ impl Mastership {
     }
 
     /// Until when nobody else may accept writes, as far as this node knows.
-    pub(super) fn lease_until(&self, shard: &Shard, timing: &Timing, majority: usize) -> Millis {
-        self.sentinel_lease(timing, majority).max(self.replica_lease(shard, timing))
+    ///
+    /// With `stale_failover` every replica is a possible successor, so their promises count only if all are in the set.
+    pub(super) fn lease_until(
+        &self,
+        shard: &Shard,
+        timing: &Timing,
+        majority: usize,
+        stale_failover: bool,
+    ) -> Millis {
+        let from_sentinels = self.sentinel_lease(timing, majority);
+        if stale_failover && shard.in_sync.members.len() < shard.members.len() {
+            return from_sentinels;
+        }
+        from_sentinels.max(self.replica_lease(shard, timing))
     }
 
     /// A majority of the sentinels acknowledged heartbeats sent within the lease.

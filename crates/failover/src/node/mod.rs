@@ -67,6 +67,8 @@ pub struct NodeConfig {
     /// How many replicas followed this node when it was taken over. The master of a new shard waits for a moment
     /// until they may succeed it, so that it never serves without successors.
     pub followers: usize,
+    /// The last topology that an earlier run accepted. One that is behind it is ignored.
+    pub last_topology: Option<Arc<Topology>>,
 }
 
 /// What happens to a node.
@@ -231,4 +233,8 @@ pub struct DataPlane {
     /// Whether replies wait until the whole in-sync set holds what they tell. Who lags leaves the set
     /// then: everybody would wait for it.
     pub in_sync: bool,
+    /// `stale-replica-failover`: replicas outside the in-sync set may be promoted, too.
+    pub stale_failover: bool,
+    /// How many rollback files the node keeps.
+    pub rollback_files: u32,
 }

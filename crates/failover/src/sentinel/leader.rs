@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_cluster::{Cut, Member, Phase, Shard, ShardId, Topology};
+use slotward_cluster::{Cut, Features, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_master};
@@ -27,6 +27,8 @@ const HAND_OVER_WAIT: Millis = Millis(5_000);
 const FORCE_WAIT: Millis = Millis(10_000);
 /// How long the outcome of a proposal is waited for.
 const OUTCOME_WAIT: Millis = Millis(2_000);
+/// How long a shard may be without a master before its slot moves are cancelled.
+const MOVE_WAIT: Millis = Millis(5_000);
 /// Requests that wait to be looked at.
 const REQUESTS_MAX: usize = 64;
 
@@ -39,6 +41,8 @@ pub(super) struct Picture<'a> {
     pub(super) voters: &'a BTreeSet<SentinelId>,
     /// How far each shard's master was heard to be, and in which epoch.
     pub(super) reached: &'a Reached,
+    /// What all sentinels support.
+    pub(super) features: Features,
 }
 
 impl Picture<'_> {
@@ -85,6 +89,8 @@ enum Why {
     HandOver { to: NodeId },
     /// Somebody asked, and the master is not asked.
     Forced { to: Option<NodeId> },
+    /// An operator has named a member outside the in-sync set.
+    Takeover { to: NodeId },
     /// The same master goes on: the epoch was revoked or promised away (rule 7).
     Confirm,
 }
@@ -108,6 +114,13 @@ struct Failover {
     candidate_since: Option<Millis>,
 }
 
+impl Why {
+    /// Whether the sentinels are to revoke the epoch of a master that they may still hear.
+    fn is_forced(self) -> bool {
+        matches!(self, Why::Forced { .. } | Why::Takeover { .. })
+    }
+}
+
 impl Failover {
     fn new(now: Millis, epoch: Epoch, why: Why) -> Self {
         Failover {
@@ -127,6 +140,10 @@ impl Failover {
 pub(super) struct Leading {
     failovers: BTreeMap<ShardId, Failover>,
     requests: Vec<FailoverRequest>,
+    /// The last request for each shard. It arrives once through every sentinel.
+    last_requests: BTreeMap<ShardId, FailoverRequest>,
+    /// When slot moves of shards without a master were last cancelled.
+    cancelled_at: Millis,
 }
 
 /// What a failover wants next.
@@ -138,7 +155,12 @@ enum Decision {
 
 impl Leading {
     pub(super) fn new() -> Self {
-        Leading { failovers: BTreeMap::new(), requests: Vec::new() }
+        Leading {
+            failovers: BTreeMap::new(),
+            requests: Vec::new(),
+            last_requests: BTreeMap::new(),
+            cancelled_at: Millis(0),
+        }
     }
 
     /// Whether a failover of the shard is in progress.
@@ -153,11 +175,11 @@ impl Leading {
 
     /// Whether it is a new one.
     pub(super) fn on_request(&mut self, request: FailoverRequest) -> bool {
-        let is_new = self.requests.len() < REQUESTS_MAX && !self.requests.contains(&request);
-        if is_new {
-            self.requests.push(request);
+        if self.requests.len() >= REQUESTS_MAX || self.requests.contains(&request) {
+            return false;
         }
-        is_new
+        self.requests.push(request);
+        self.last_requests.insert(request.shard, request) != Some(request)
     }
 
     pub(super) fn on_prepared(&mut self, prepared: Prepared) {
@@ -200,11 +222,13 @@ impl Leading {
         for request in std::mem::take(&mut self.requests) {
             self.begin_requested(now, picture, request, effects);
         }
+        self.last_requests.retain(|id, _| shards.contains_key(id));
+        self.cancel_stuck_moves(now, picture, ids, effects);
         let mut revoke = Vec::new();
         for shard in shards.values() {
             self.begin_needed(now, picture, shard, effects);
             let Some(failover) = self.failovers.get_mut(&shard.id) else { continue };
-            if matches!(failover.why, Why::Forced { .. }) {
+            if failover.why.is_forced() {
                 revoke.push((shard.id, shard.epoch));
             }
             match failover.advance(now, picture, shard, effects) {
@@ -219,6 +243,31 @@ impl Leading {
             }
         }
         revoke
+    }
+
+    /// A move ends with the epoch of either shard, but the epoch of a shard without a successor does not end.
+    fn cancel_stuck_moves(
+        &mut self,
+        now: Millis,
+        picture: &Picture<'_>,
+        ids: &mut u64,
+        effects: &mut Vec<SentinelEffect>,
+    ) {
+        if now.since(self.cancelled_at) < OUTCOME_WAIT {
+            return;
+        }
+        let is_stuck = |shard| {
+            self.failovers
+                .get(shard)
+                .is_some_and(|failover: &Failover| now.since(failover.began) > MOVE_WAIT)
+        };
+        for (&id, begun) in &picture.topology.moves.running {
+            if is_stuck(&begun.source) || is_stuck(&begun.target) {
+                *ids += 1;
+                effects.push(SentinelEffect::Propose(ProposalId(*ids), Entry::CancelMove { id }));
+                self.cancelled_at = now;
+            }
+        }
     }
 
     /// A failover that the picture calls for: the master is down; or its epoch was revoked or
@@ -249,7 +298,20 @@ impl Leading {
         effects: &mut Vec<SentinelEffect>,
     ) {
         let Some(shard) = picture.topology.shards.get(&request.shard) else { return };
-        if shard.epoch != request.epoch || self.failovers.contains_key(&shard.id) {
+        if shard.epoch != request.epoch {
+            return;
+        }
+        let running = self.failovers.get(&shard.id).map(|failover| failover.why);
+        if let Some(to) = outside_the_set(picture, shard, request) {
+            // It takes the place of a failover that finds no successor.
+            if running.is_none_or(|why| why == Why::Down) {
+                publish_master(effects, "+try-failover", picture.topology, shard, "");
+                self.failovers
+                    .insert(shard.id, Failover::new(now, shard.epoch, Why::Takeover { to }));
+            }
+            return;
+        }
+        if running.is_some() {
             return;
         }
         let to = request.to.or_else(|| best_follower(now, picture, shard));
@@ -270,6 +332,18 @@ impl Leading {
         publish_master(effects, "+try-failover", picture.topology, shard, "");
         self.failovers.insert(shard.id, Failover::new(now, shard.epoch, why));
     }
+}
+
+/// The member that a takeover names, if only a forced promotion can make it master.
+fn outside_the_set(
+    picture: &Picture<'_>,
+    shard: &Shard,
+    request: FailoverRequest,
+) -> Option<NodeId> {
+    let run = picture.run_of(request.to?)?;
+    let is_outside = !shard.in_sync.members.contains(&run) && shard.members.contains(&run.node);
+    let is_possible = picture.features.includes(Features::FORCED_PROMOTION);
+    (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(run.node)
 }
 
 /// Whether the epoch cannot go on although its master may live: a sentinel that hears the master
@@ -341,8 +415,10 @@ impl Failover {
             Why::HandOver { to } => {
                 return self.hand_over(now, picture, shard, to, effects);
             }
-            Why::Forced { .. } if now.since(self.began) > FORCE_WAIT => return Decision::GiveUp,
-            Why::Forced { .. } => {}
+            Why::Forced { .. } | Why::Takeover { .. } if now.since(self.began) > FORCE_WAIT => {
+                return Decision::GiveUp;
+            }
+            Why::Forced { .. } | Why::Takeover { .. } => {}
         }
         self.ask_all(now, picture, shard, effects);
         self.choose(now, picture, shard)
@@ -372,7 +448,7 @@ impl Failover {
         if !self.ask_due(now, picture) {
             return;
         }
-        if matches!(self.why, Why::Forced { .. }) {
+        if self.why.is_forced() {
             let revoke = PeerMessage::Revoke { shard: shard.id, epoch: shard.epoch };
             let others = picture.voters.iter().filter(|&&peer| peer != picture.me);
             effects.extend(others.map(|&peer| SentinelEffect::ToPeer(peer, revoke.clone())));
@@ -450,8 +526,8 @@ impl Failover {
     fn choose(&mut self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
         let ran_out = has_run_out(picture, shard);
         let (candidates, restarted) = self.candidates(picture, shard);
-        if candidates.is_empty() {
-            return Decision::Wait;
+        if candidates.is_empty() || matches!(self.why, Why::Takeover { .. }) {
+            return self.choose_forced(now, picture, shard);
         }
         let since = *self.candidate_since.get_or_insert(now);
         if !self.all_answered(now, picture, shard) && now.since(since) < ANSWERS_WAIT {
@@ -473,6 +549,37 @@ impl Failover {
             (false, false, true) => Decision::Commit(best.from, Basis::RanOut),
             _ => Decision::Wait,
         }
+    }
+
+    /// Who is promoted from outside the in-sync set: the member that an operator has named, or after a while the best one
+    /// with `stale-replica-failover`. It has made no promise, so the master's lease from other replicas is waited out.
+    fn choose_forced(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
+        let timing = &picture.topology.timing;
+        let is_willing = |node: NodeId| {
+            let beat = picture.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
+            picture.priority(node) > 0 && beat.is_some_and(|beat| beat.stale_failover)
+        };
+        let (wait, named) = match self.why {
+            Why::Takeover { to } => (timing.promise(), Some(to)),
+            Why::Down => (timing.down_after + timing.down_after, None),
+            _ => return Decision::Wait,
+        };
+        let is_meant = |answer: &&Prepared| {
+            named.map_or_else(|| is_willing(answer.from.node), |to| answer.from.node == to)
+        };
+        let candidates: Vec<Prepared> =
+            self.answered(picture, shard).filter(is_meant).copied().collect();
+        let has_halted =
+            self.answers.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
+        let is_fenced =
+            (has_halted || now.since(self.began) >= wait) && has_run_out(picture, shard);
+        if candidates.is_empty()
+            || !is_fenced
+            || !picture.features.includes(Features::FORCED_PROMOTION)
+        {
+            return Decision::Wait;
+        }
+        Decision::Commit(self.best(picture, shard, &candidates).from, Basis::Forced)
     }
 
     /// Whether every member that is heard has answered. A master that a majority cannot hear is not
@@ -521,7 +628,20 @@ impl Failover {
         let all = set.iter().all(|run| {
             answers.iter().any(|a| a.from.node == run.node && a.from.incarnation > run.incarnation)
         });
-        if all { (answers, true) } else { (Vec::new(), false) }
+        if !all {
+            return (Vec::new(), false);
+        }
+        // A log that version 0.2 wrote does not tell its offset after a crash. In the set, it holds more than a replica outside.
+        let is_member = |answer: &Prepared| set.iter().any(|run| run.node == answer.from.node);
+        let unknown = answers
+            .iter()
+            .filter(|answer| is_member(answer) && answer.history.offset == ReplOffset(0));
+        let newest =
+            unknown.map(|answer| answer.history.epoch).max().filter(|epoch| *epoch > Epoch(0));
+        let may_win = |answer: &Prepared| {
+            is_member(answer) || newest.is_none_or(|epoch| answer.history.epoch > epoch)
+        };
+        (answers.into_iter().filter(may_win).collect(), true)
     }
 
     /// By epoch of the last entry and offset (rule 5); then priority, then the old master's zone.
@@ -573,7 +693,7 @@ impl Failover {
         if let Some(old) = old.filter(|old| old.was_master) {
             return Some(Cut { taken, end: old.history.offset.max(taken), exact: true });
         }
-        // A log on disk does not tell where in the stream it ended when the node was killed.
+        // A log that version 0.2 wrote does not tell where in the stream it ended when the node was killed.
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
             return Some(Cut { taken, end: taken, exact: false });
         }

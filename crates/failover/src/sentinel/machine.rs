@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{Health, Liveness, Member, Node, NodeHealth, Shard, ShardId, Topology};
+use slotward_cluster::{
+    Features, Health, Liveness, Member, Node, NodeHealth, Shard, ShardId, Topology,
+};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{epoch_began, instance, left_behind, publish, publish_master};
@@ -38,6 +40,8 @@ pub struct SentinelMachine {
     id: SentinelId,
     topology: Arc<Topology>,
     voters: BTreeSet<SentinelId>,
+    /// What all members of the Raft group support.
+    features: Features,
     leader: Option<SentinelId>,
     /// Since when it hears at all: its start, or the end of a freeze.
     listening: Millis,
@@ -86,6 +90,7 @@ impl SentinelMachine {
             id: config.id,
             topology: config.topology,
             voters: BTreeSet::new(),
+            features: Features::NONE,
             leader: None,
             listening: now,
             last_step: now,
@@ -190,9 +195,22 @@ impl SentinelMachine {
                 liveness,
                 offset: heartbeat.map(|beat| beat.history.offset).unwrap_or_default(),
                 loading: heartbeat.is_some_and(|beat| beat.link == LinkState::Syncing),
+                waiting: liveness == Liveness::Online
+                    && masters.get(node).is_some_and(|id| {
+                        !heartbeat.is_some_and(|beat| serves(&self.topology.shards[id], beat))
+                    }),
             }
         };
         Health(self.topology.nodes.keys().map(|node| (*node, of(node))).collect())
+    }
+
+    /// Whether another run of this node is connected and sends heartbeats: then `member` was started from a copy of
+    /// its folder, or the other run has ended within the last moments.
+    pub fn hears_other_run(&self, now: Millis, member: Member) -> bool {
+        self.nodes.get(&member.node).is_some_and(|watched| {
+            watched.incarnation != member.incarnation
+                && watched.hears(now, watched.incarnation, &self.topology.timing)
+        })
     }
 
     /// How many sentinels must agree.
@@ -232,6 +250,7 @@ impl SentinelMachine {
             }
             SentinelEvent::FromPeer(from, message) => self.on_peer(from, message, effects),
             SentinelEvent::Leader { leader, voters } => self.on_leader(now, leader, voters),
+            SentinelEvent::Features(features) => self.features = features,
             SentinelEvent::Applied(topology) => self.on_applied(now, topology, effects),
             SentinelEvent::Proposed(id, outcome) => {
                 if let Some(leading) = &mut self.leading {
@@ -329,6 +348,7 @@ impl SentinelMachine {
             incarnation: beat.from.incarnation,
             seq: beat.seq,
             lease,
+            features: self.features,
         };
         let node = beat.from.node;
         effects.push(SentinelEffect::ToNode(node, ToNode::Ack(ack)));
@@ -339,7 +359,12 @@ impl SentinelMachine {
         self.notice_failover_end(&beat, effects);
         self.notice_first_write(&beat, effects);
         self.notice_reached(&beat);
+        let delay = self.health_delay();
         if let Some(watched) = self.nodes.get_mut(&node) {
+            let served = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
+            if watched.heartbeat.as_ref().and_then(served) != served(&beat) {
+                self.health_at = self.health_at.min(now + delay);
+            }
             watched.on_heartbeat(now, beat);
         }
     }
@@ -448,7 +473,7 @@ impl SentinelMachine {
                     && let Some(shard) = shard
                 {
                     let to = node.map_or_else(|| "another node".to_owned(), address);
-                    let text = format!("{to} is to take over as master, as somebody asked");
+                    let text = format!("manual failover to {to} requested");
                     let event = ClusterEvent::new(EventKind::Requested, text).within(shard);
                     effects.push(SentinelEffect::Note(event));
                 }
@@ -492,12 +517,18 @@ impl SentinelMachine {
             if old.epoch < shard.epoch {
                 epoch_began(effects, (&before, old), (&topology, shard));
                 self.awaited.insert(shard.id, shard.epoch);
+                self.health_at = self.health_at.min(now + self.health_delay());
                 // A new epoch begins with a clean sheet.
                 self.odown.remove(&shard.id);
             }
             left_behind(effects, old, (&topology, shard));
         }
-        if topology.version > self.log_end {
+        if before.generation() < topology.generation() {
+            if topology.version > self.log_end {
+                let text = "the sentinel group was rebuilt from the topology of the nodes";
+                effects.push(SentinelEffect::Note(ClusterEvent::new(EventKind::Rebuilt, text)));
+            }
+        } else if topology.version > self.log_end {
             self.note_changes(&before, effects);
         }
         self.votes.retain(|id, votes| {
@@ -718,6 +749,7 @@ impl SentinelMachine {
             votes: &self.votes,
             voters: &self.voters,
             reached: &self.reached,
+            features: self.features,
         };
         for (shard, epoch) in leading.step(now, &picture, &mut self.ids, effects) {
             self.revoke(shard, epoch);
@@ -734,6 +766,11 @@ impl SentinelMachine {
                 effects.push(SentinelEffect::Probe { node: *id, host, port });
             }
         }
+    }
+
+    /// How long the news that a master serves, or does not, waits for more of its kind: all nodes get all of it.
+    fn health_delay(&self) -> Millis {
+        Millis(self.topology.nodes.len() as u64 / HEALTH_NODES * HEALTH_EVERY.0)
     }
 
     fn tell_health(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
@@ -772,6 +809,11 @@ fn revoked(topology: &Topology, shard: &Shard) -> ClusterEvent {
     let name = master.map_or_else(|| shard.master.node.to_string(), address);
     let text = format!("the lease of {name} is renewed no more, epoch {}", shard.epoch);
     ClusterEvent::new(EventKind::Revoked, text).at(name).within(shard)
+}
+
+/// Whether this heartbeat shows the shard's master serving in the shard's epoch, or in one that is not known here yet.
+fn serves(shard: &Shard, beat: &Heartbeat) -> bool {
+    beat.serving && beat.epoch >= shard.epoch
 }
 
 /// Rule 1: only what is above every revoked epoch is acknowledged.

@@ -12,7 +12,7 @@ pub use machine::SentinelMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{Member, ShardId, Topology};
+use slotward_cluster::{Features, Member, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use crate::entry::Entry;
@@ -53,6 +53,8 @@ pub enum SentinelEvent {
         /// All voters.
         voters: BTreeSet<SentinelId>,
     },
+    /// What all members of the Raft group support.
+    Features(Features),
     /// The topology after the log was applied further.
     Applied(Arc<Topology>),
     /// What became of a proposal.

@@ -5,6 +5,26 @@ use slotward_cluster::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
 use super::{Applied, refused};
 use crate::entry::{Change, Rejected};
 
+/// Replaces the middle of the payload that has this version.
+pub(super) fn patch(
+    topology: &mut Topology,
+    kind: CommonKind,
+    version: u64,
+    (prefix, suffix): (u64, u64),
+    middle: &[u8],
+) -> Applied {
+    let old = topology.common(kind);
+    if old.version != version {
+        return Err(Rejected::StaleCommon { kind, version: old.version });
+    }
+    if prefix.saturating_add(suffix) > old.payload.len() as u64 {
+        return refused(&format!("the delta does not fit the {kind}"));
+    }
+    let end = old.payload.len() - suffix as usize;
+    let payload = [&old.payload[..prefix as usize], middle, &old.payload[end..]].concat();
+    set(topology, kind, version, &payload)
+}
+
 /// Replaces what has this version.
 pub(super) fn set(
     topology: &mut Topology,

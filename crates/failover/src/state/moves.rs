@@ -30,6 +30,12 @@ pub(super) fn begin(
         return refused("a plain group owns no slots");
     }
     none_moves(topology, slots)?;
+    let open = |shard| topology.moves.open_at(shard).find(|(slot, _)| slots.contains(*slot));
+    if let Some((slot, _)) = open(source).or_else(|| open(target)) {
+        return refused(&format!(
+            "Slot {slot} is being moved key by key: finish that with redis-cli --cluster fix"
+        ));
+    }
     if topology.moves.running.len() >= MOVES_MAX {
         return refused("too many slot moves are running");
     }

@@ -1,12 +1,57 @@
-//! Slots that are given to a node without a move (`CLUSTER SETSLOT … NODE`).
+//! Slots that move key by key (`CLUSTER SETSLOT`).
 
-use slotward_cluster::{Member, Phase, SlotRanges, Topology};
-use slotward_types::NodeId;
+use slotward_cluster::{Member, OpenSlot, Phase, SlotRanges, Topology};
+use slotward_types::{NodeId, Slot};
 
 use super::{Applied, current, mastered_by, moves, refused, shard_for, shard_mut};
 use crate::entry::{Change, Rejected};
 
-/// Has a node own slots, whoever did before.
+/// Marks a slot as migrating or importing in the shard of `by`, or as stable.
+pub(super) fn set_open(
+    topology: &mut Topology,
+    by: Member,
+    slot: u16,
+    open: Option<OpenSlot>,
+) -> Applied {
+    let id = mastered_by(topology, by)?.ok_or(Rejected::NotMaster)?;
+    let Ok(number) = Slot::new(slot.into()) else { return refused("Invalid or out of range slot") };
+    if topology.moves.open.get(&(id, slot)).copied() == open {
+        return Ok(Vec::new());
+    }
+    let Some(open) = open else {
+        topology.moves.open.remove(&(id, slot));
+        return Ok(vec![Change::Slots(id)]);
+    };
+    moves::none_moves(topology, &SlotRanges::from_iter([number]))?;
+    match (open, topology.shards[&id].slots.contains(number)) {
+        (OpenSlot::Migrating(_), false) => {
+            return refused(&format!("I'm not the owner of hash slot {slot}"));
+        }
+        (OpenSlot::Importing(_), true) => {
+            return refused(&format!("I'm already the owner of hash slot {slot}"));
+        }
+        // It is about to hold keys, so only its in-sync set may be promoted.
+        (OpenSlot::Importing(_), false) => shard_mut(topology, id).phase = Phase::Served,
+        (OpenSlot::Migrating(_), true) => {}
+    }
+    topology.moves.open.insert((id, slot), open);
+    // Counted, so that nodes notice a topology from before it (`Topology::is_behind`).
+    topology.moves.ever += 1;
+    Ok(vec![Change::Slots(id)])
+}
+
+/// After every entry: a slot that has changed its owner migrates or is imported no more.
+pub(super) fn close_settled(topology: &mut Topology) {
+    let shards = &topology.shards;
+    topology.moves.open.retain(|(id, slot), open| {
+        let shard = shards.get(id).zip(Slot::new((*slot).into()).ok());
+        shard.is_some_and(|(shard, slot)| {
+            shard.slots.contains(slot) == matches!(open, OpenSlot::Migrating(_))
+        })
+    });
+}
+
+/// Gives slots to a node, from any previous owner.
 pub(super) fn give(topology: &mut Topology, by: Member, slots: &SlotRanges, to: NodeId) -> Applied {
     current(topology, by)?;
     let node = topology.nodes.get(&to).ok_or(Rejected::UnknownNode(to))?;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_cluster::{Health, Timing, Topology};
+use slotward_cluster::{Features, Health, Timing, Topology};
 use slotward_failover::{
     ClusterEvent, Entry, EventKind, FailoverRequest, NodeStatus, ProposalId, SentinelConfig,
     SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode,
@@ -73,6 +73,8 @@ pub(crate) struct SentinelView {
     pub(crate) health: Health,
     /// How the group stands.
     pub(crate) group: Status,
+    /// What all its members support.
+    pub(crate) features: Features,
     /// The group's name, once this sentinel belongs to one.
     pub(crate) name: Option<GroupId>,
     /// How long ago each other sentinel answered, and whether that is too long.
@@ -100,6 +102,8 @@ enum Message {
         stream: StreamId,
         node: slotward_cluster::Member,
         outbox: Outbox,
+        /// Told whether the stream is taken.
+        accepted: oneshot::Sender<bool>,
     },
     SentinelView(oneshot::Sender<SentinelView>),
     ForgetSilent,
@@ -222,6 +226,8 @@ struct Task {
     fast_until: Millis,
     /// Whether it has a vote in the group.
     votes: bool,
+    /// What the machine knows the group to support.
+    features: Features,
     /// Who led when it was last said.
     leader: Option<RaftId>,
     /// When the configured times may be proposed again.
@@ -281,6 +287,7 @@ pub(crate) async fn run(
         notes: Notes::default(),
         fast_until: now,
         votes: false,
+        features: Features::NONE,
         leader: None,
         timing_at: now,
         watch,
@@ -290,24 +297,25 @@ pub(crate) async fn run(
     let mut ticked = Instant::now();
     loop {
         tokio::select! {
-            // The topologies first: see the invariant above.
-            biased;
-            Some(topology) = applied.recv() => task.step(SentinelEvent::Applied(topology)),
-            Ok(()) = status.changed() => {
-                let status = status.borrow_and_update().clone();
-                task.on_status(&status);
-            }
-            message = inbox.messages.recv() => match message {
-                Some(message) => task.on_message(message),
-                None => return,
-            },
-            () = tokio::time::sleep_until(ticked + task.pause()) => {
-                ticked = Instant::now();
-                task.step(SentinelEvent::Tick);
-                task.put_timing_in_force(clock::now());
-                task.write_notes();
-            }
-        }
+                    // The topologies first: see the invariant above.
+                    biased;
+                    Some(topology) = applied.recv() => task.step(SentinelEvent::Applied(topology)),
+                    Ok(()) = status.changed() => {
+                        let status = status.borrow_and_update().clone();
+                        task.on_status(&status);
+                    }
+                    message = inbox.messages.recv() => match message {
+                        Some(message) => task.on_message(message),
+                        None => return,
+                    },
+                    () = tokio::time::sleep_until(ticked + task.pause()) => {
+                        ticked = Instant::now();
+                        task.step(SentinelEvent::Tick);
+        task.update_features();
+                        task.put_timing_in_force(clock::now());
+                        task.write_notes();
+                    }
+                }
     }
 }
 
@@ -331,7 +339,12 @@ impl Task {
                 }
                 self.step(event);
             }
-            Message::Opened { stream, node, outbox } => {
+            Message::Opened { stream, node, outbox, accepted } => {
+                let is_clone = self.machine.hears_other_run(clock::now(), node);
+                // The node may have gone.
+                if accepted.send(!is_clone).is_err() || is_clone {
+                    return;
+                }
                 let open = self.streams.get(&node.node);
                 // A run that is over does not take the place of the present one: its stream ends
                 // with its outbox.
@@ -360,6 +373,13 @@ impl Task {
                 // Whoever asked may have gone.
                 let _ = reply.send(self.view());
             }
+        }
+    }
+
+    fn update_features(&mut self) {
+        let features = self.watch.group.features();
+        if std::mem::replace(&mut self.features, features) != features {
+            self.step(SentinelEvent::Features(features));
         }
     }
 
@@ -509,6 +529,7 @@ impl Task {
             nodes: topology.nodes.keys().filter_map(status).collect(),
             health: self.machine.health(),
             group,
+            features: self.features,
             name: self.watch.group.name(),
             topology,
         };

@@ -152,10 +152,11 @@ impl Peers {
 
     async fn greet(self, group: Group, id: RaftId, member: Member) {
         let Some(channel) = self.channel(&member.grpc) else { return };
-        let request = HelloRequest { from: Some(group.me().into()) };
+        let request = HelloRequest { from: Some(group.introduction()) };
         let mut client = RaftClient::new(channel);
         let asked = Instant::now();
         let Ok(Ok(reply)) = timeout(GREET_TIMEOUT, client.hello(request)).await else { return };
+        group.note_reply(reply.get_ref());
         let there = reply.into_inner().sentinel.map(Member::try_from);
         // Another disk at the same address is another sentinel.
         if there.is_some_and(|there| there.is_ok_and(|there| there.id == member.id)) {

@@ -4,17 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use slotward_cluster::Topology;
 use slotward_failover::{Entry, SentinelEvent, SentinelId, StreamId};
 use slotward_proto::control::control_server::Control as Service;
 use slotward_proto::control::propose_reply::Outcome;
 use slotward_proto::control::{
     GetHistoryReply, GetHistoryRequest, GetStatusReply, GetStatusRequest, GetTopologyReply,
-    GetTopologyRequest, NodeMessage, PeerEnvelope, ProposeReply, ProposeRequest, SentinelMessage,
-    TellReply,
+    GetTopologyRequest, NodeMessage, PeerEnvelope, ProposeReply, ProposeRequest, RebuildReply,
+    RebuildRequest, SentinelMessage, TellReply,
 };
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_types::Millis;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -67,9 +68,16 @@ impl Service for ControlService {
         let (outbox, outgoing) = mpsc::channel(OUTBOX);
         let welcome = FromSentinel::Welcome(SentinelId(self.group.raft_id()));
         outbox.try_send(Ok((&welcome).into())).expect("the outbox is empty");
-        let opened = Message::Opened { stream, node, outbox };
+        let (accepted, is_accepted) = oneshot::channel();
+        let opened = Message::Opened { stream, node, outbox, accepted };
         let stopping = |_| Status::unavailable("this sentinel is stopping");
         self.control.inbox.send(opened).await.map_err(stopping)?;
+        if is_accepted.await == Ok(false) {
+            return Err(Status::already_exists(format!(
+                "another process is running as node {}",
+                node.node
+            )));
+        }
         tokio::spawn(listen(self.control.clone(), stream, incoming));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
@@ -126,6 +134,27 @@ impl Service for ControlService {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let json = view.history.json(&view.fresh, since_ms, count);
         Ok(Response::new(GetHistoryReply { json }))
+    }
+
+    async fn rebuild(
+        &self,
+        request: Request<RebuildRequest>,
+    ) -> Result<Response<RebuildReply>, Status> {
+        let topology = request.into_inner().topology;
+        let topology =
+            topology.ok_or_else(|| Status::invalid_argument("the topology is missing"))?;
+        let topology = Topology::try_from(topology).map_err(refused)?;
+        let view = self.control.view().await;
+        let view = view.ok_or_else(|| Status::unavailable("this sentinel is stopping"))?;
+        let knows_as_much =
+            view.topology.version >= topology.version && !view.topology.is_behind(&topology);
+        if view.can_decide() && knows_as_much {
+            return Err(Status::failed_precondition(
+                "the sentinels have a majority and a current topology",
+            ));
+        }
+        self.group.rebuild(topology).await?;
+        Ok(Response::new(RebuildReply {}))
     }
 
     async fn tell(&self, request: Request<PeerEnvelope>) -> Result<Response<TellReply>, Status> {

@@ -156,7 +156,10 @@ impl Discovery {
                     return Ok(());
                 }
                 if !self.watched.knows(name) {
-                    let (host, port) = master_of(monitor).await?;
+                    // A server that is down is taken for the master that the settings call it, as in Redis.
+                    let found = master_of(monitor).await;
+                    let (host, port) =
+                        found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
                     self.watched.watch_at(name, slotward_monitor::Address::new(host, port));
                 }
                 self.watched.hold(name, false);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,11 +17,12 @@ use slotward_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::features::Announced;
 use super::formation::{Formation, GroupId};
 use super::history::ClusterHistory;
 use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
-use super::membership::Acquaintances;
+use super::membership::{Acquaintances, runs_at};
 use super::network::Network;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::config::Hosted;
@@ -75,6 +77,11 @@ pub enum GroupError {
          this sentinel's folder and let it join its group anew"
     )]
     NoSnapshot(PathBuf),
+    #[error(
+        "{dir} is a copy of the folder of the sentinel that runs at {original}: two processes cannot be one sentinel. \
+To add a sentinel, start it with an empty folder"
+    )]
+    Cloned { dir: PathBuf, original: String },
     #[error("{0}")]
     Raft(String),
 }
@@ -142,12 +149,16 @@ pub(super) struct Inner {
     /// Members that ask for a place that they have: since when, and when last.
     pub(super) asking: Mutex<BTreeMap<RaftId, (Instant, Instant)>>,
     pub(super) failure: Failure,
+    /// The features of the other members.
+    pub(super) announced: Mutex<Announced>,
+    /// The highest term that another member has reported.
+    pub(super) newest_term: AtomicU64,
     raft: Raft,
-    log: LogStore,
+    pub(super) log: LogStore,
     /// Where the log ended when this run began.
     log_end: u64,
     pub(super) network: Network,
-    status: watch::Receiver<Status>,
+    pub(super) status: watch::Receiver<Status>,
 }
 
 impl Group {
@@ -175,6 +186,13 @@ impl Group {
             return Err(GroupError::NoSnapshot(config.dir));
         }
         let network = Network::new(raft_id, Arc::clone(&name), config.tls.clone());
+        let listed =
+            log.member(raft_id).or_else(|| machine.membership().get_node(&raft_id).cloned());
+        if let Some(before) = listed.filter(|before| before.grpc != config.me.grpc)
+            && runs_at(&network, &before).await
+        {
+            return Err(GroupError::Cloned { dir: config.dir, original: before.resp });
+        }
         let applied = machine.clone();
         let raft_config = raft_config(&config).map_err(GroupError::Raft)?;
         let raft = Raft::new(raft_id, Arc::new(raft_config), network.clone(), log.clone(), machine)
@@ -192,6 +210,8 @@ impl Group {
             open: config.open,
             hosted: config.hosted,
             meets: config.meets,
+            announced: Mutex::new(Announced::read(&config.dir)),
+            newest_term: AtomicU64::new(0),
             quorum: config.quorum,
             dir: config.dir,
             election: Duration::from_millis(config.election_ms.0),
@@ -210,6 +230,7 @@ impl Group {
         };
         let group = Group { inner: Arc::new(inner) };
         tokio::spawn(group.clone().take_part());
+        tokio::spawn(group.clone().upkeep());
         Ok((group, topology))
     }
 
@@ -253,6 +274,13 @@ impl Group {
         entry: Entry,
         limit: Duration,
     ) -> Result<RaftOutcome, ProposeError> {
+        if !self.inner.status.borrow().leading {
+            return Err(ProposeError::NotLeader);
+        }
+        let entry = match self.negotiate(entry) {
+            Ok(entry) => entry,
+            Err(rejected) => return Ok(Err(rejected)),
+        };
         match timeout(limit, self.raft().client_write(Proposal(entry))).await {
             Ok(Ok(written)) => Ok(written.data),
             Ok(Err(error)) => Err(propose_error(error)),
@@ -302,6 +330,10 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
         // More than the snapshot interval, or a member that lags a little gets snapshots for ever.
         replication_lag_threshold: config.snapshot_every * 2,
         enable_pre_vote: Some(true),
+        // A folder may have been restored from a copy. Its sentinel then lacks entries that it has acknowledged, and as a
+        // leader that resumed its term it would give other entries the same ids.
+        allow_log_reversion: Some(true),
+        enable_leader_restore: Some(false),
         ..Config::default()
     };
     raft.validate().map_err(|error| error.to_string())

@@ -13,11 +13,8 @@
 use std::collections::VecDeque;
 use std::io;
 
-use slotward_cluster::CommonKind;
 use slotward_failover::{ClusterEvent, Entry};
 
-/// No topology has ever got so far: an entry that names this version changes nothing.
-const NEVER: u64 = u64::MAX;
 /// Older events go when there are more.
 const EVENTS_MAX: usize = 5000;
 /// So many events fit into one entry.
@@ -32,14 +29,13 @@ const LOOK_BACK: usize = 1000;
 
 /// The entry that has the log keep these events.
 pub(crate) fn entry(events: &[ClusterEvent]) -> Entry {
-    let payload = serde_json::to_vec(events).expect("an event is plain data");
-    Entry::SetCommon { kind: CommonKind::Functions, version: NEVER, payload }
+    Entry::history(serde_json::to_vec(events).expect("an event is plain data"))
 }
 
 /// The events that an entry holds, if it is one of these. What cannot be read is left out: nothing depends on it.
 pub(super) fn events_in(entry: &Entry) -> Option<Vec<ClusterEvent>> {
     match entry {
-        Entry::SetCommon { version: NEVER, payload, .. } => {
+        Entry::SetCommon { version: Entry::HISTORY_VERSION, payload, .. } => {
             Some(serde_json::from_slice(payload).unwrap_or_default())
         }
         _ => None,

@@ -19,13 +19,13 @@ use std::thread::JoinHandle;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::TypeConfig;
 use super::wal::{Kind, Record, Wal, WalError};
+use super::{Member, RaftId, TypeConfig};
 
 /// Most bytes of entries that are sent in one message, unless one entry has more.
 const BATCH_BYTES: usize = 1 << 20;
@@ -104,6 +104,21 @@ impl LogStore {
         let inner = self.lock();
         let last = inner.entries.last_key_value().map(|(index, _)| *index);
         last.or(inner.purged.map(|id| id.index())).unwrap_or(0)
+    }
+
+    /// The size of the entries that it holds.
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().entries.values().map(|kept| kept.bytes).sum()
+    }
+
+    /// A member as the last change of membership in the log lists it.
+    pub(super) fn member(&self, id: RaftId) -> Option<Member> {
+        let inner = self.lock();
+        let last = inner.entries.values().rev().find_map(|kept| match &kept.entry.payload {
+            EntryPayload::Membership(membership) => Some(membership),
+            _ => None,
+        });
+        last?.get_node(&id).cloned()
     }
 
     /// Writes what is queued and ends the writing thread.

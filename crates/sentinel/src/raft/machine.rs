@@ -82,6 +82,11 @@ impl StateMachine {
         self.lock().last_applied
     }
 
+    /// The members as of the last entry that was applied.
+    pub(super) fn membership(&self) -> StoredMembershipOf<TypeConfig> {
+        self.lock().membership.clone()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no holder of the state's lock panics")
     }

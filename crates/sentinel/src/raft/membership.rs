@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::formation::{Answer, Ask, Formation, GroupId, Plan};
 use super::group::{Group, ProposeError, propose_error, raft_id};
-use super::network::{decode, encode, never_arrived};
+use super::network::{Network, decode, encode, never_arrived};
 use super::{Member, RaftId, ledger};
 use crate::config::Hosted;
 use crate::say::Limited;
@@ -90,6 +90,15 @@ struct Round {
 }
 
 type Replies = BTreeMap<String, (Member, HelloReply)>;
+
+/// Whether a sentinel with this member's id answers at its address.
+pub(super) async fn runs_at(network: &Network, member: &Member) -> bool {
+    let Ok(channel) = network.channel(&member.grpc) else { return false };
+    let mut client = RaftClient::new(channel);
+    let reply = timeout(HELLO_TIMEOUT, client.hello(HelloRequest { from: None })).await;
+    let there = reply.ok().and_then(|reply| reply.ok()?.into_inner().sentinel);
+    there.is_some_and(|there| there.id == Sentinel::from(member).id)
+}
 
 impl Group {
     /// The name of the group that this sentinel belongs to.
@@ -285,7 +294,8 @@ impl Group {
         };
         loop {
             self.start_if_planned().await;
-            if self.is_settled() && self.status().leader.is_some() {
+            let status = self.status();
+            if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
                 // Whoever is greeted hears where this one is, and asks for its place.
                 if !self.introduced().is_empty() {
                     self.greet_everybody().await;
@@ -330,7 +340,7 @@ impl Group {
                     )
                 });
             }
-            if self.status().leading {
+            if self.status().leading && !self.is_superseded(self.status().term) {
                 if let Err(error) = self.admit(self.me().clone()).await {
                     tracing::info!("the group does not know this sentinel's address yet: {error}");
                 }
@@ -375,7 +385,7 @@ impl Group {
     }
 
     /// Everybody who has been heard of, by the address at which they answer now.
-    async fn greet_everybody(&self) -> Replies {
+    pub(super) async fn greet_everybody(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
         addresses.extend(self.introduced());
         addresses.extend(self.by_name());
@@ -388,7 +398,7 @@ impl Group {
             let group = self.clone();
             asked.spawn(async move {
                 let channel = group.inner.network.channel(&address).ok()?;
-                let request = HelloRequest { from: Some(group.me().into()) };
+                let request = HelloRequest { from: Some(group.introduction()) };
                 let mut client = RaftClient::new(channel);
                 let asked = Instant::now();
                 let reply = timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?.ok()?;
@@ -406,6 +416,7 @@ impl Group {
             self.inner.network.met(raft_id(&member), &address);
             self.inner.introduced.lock().expect("no holder panics").remove(&address);
             self.meet(member.clone());
+            self.note_reply(&reply);
             for other in reply.known.iter().chain(&reply.members).take(ACQUAINTANCES_MAX) {
                 if let Ok(other) = Member::try_from(other.clone()) {
                     self.learn_of(other, false);
@@ -418,9 +429,11 @@ impl Group {
 
     /// A group exists and this sentinel does not vote in it yet, or not under its present address.
     async fn ask_to_join(&self, group: GroupId, replies: &Replies) {
-        let mine = Sentinel::from(self.me());
-        let of_group =
-            || replies.iter().filter(|(_, (_, r))| GroupId::parse(&r.group) == Some(group));
+        let mine = self.introduction();
+        let is_current = |reply: &HelloReply| {
+            GroupId::parse(&reply.group) == Some(group) && !self.is_superseded(reply.term)
+        };
+        let of_group = || replies.iter().filter(|(_, (_, reply))| is_current(reply));
         let leaders: BTreeSet<_> = of_group().map(|(_, (_, reply))| &reply.leader_id).collect();
         let leads = |member: &Member| leaders.contains(&Sentinel::from(member).id);
         let leader = of_group().find(|(_, (member, _))| leads(member));

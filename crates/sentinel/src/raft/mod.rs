@@ -4,6 +4,7 @@
 //! its disk comes back as somebody else, since it may have forgotten whom it voted for.
 
 mod distance;
+mod features;
 mod formation;
 mod group;
 mod history;
@@ -13,10 +14,12 @@ mod machine;
 mod membership;
 mod network;
 mod pace;
+mod rebuild;
 mod service;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod wal;
 
 use std::fmt;
@@ -68,6 +71,7 @@ impl From<&Member> for wire::Sentinel {
             id: id.as_bytes().to_vec().into(),
             resp_address: member.resp.clone(),
             grpc_address: member.grpc.clone(),
+            features: 0,
         }
     }
 }

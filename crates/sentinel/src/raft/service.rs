@@ -1,8 +1,10 @@
 //! The Raft service of this sentinel: what other members ask it.
 
 use openraft::Snapshot;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use slotward_cluster::Features;
 use slotward_proto::raft::raft_server::Raft as RaftService;
 use slotward_proto::raft::{
     HelloReply, HelloRequest, JoinReply, RaftMessage, Sentinel, SnapshotPiece,
@@ -12,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::formation::{Ask, GroupId};
 use super::group::{Group, ProposeError};
 use super::network::{decode, encode};
-use super::{Member, RaftId};
+use super::{Member, RaftId, TypeConfig};
 
 /// Most bytes of a snapshot that is taken in.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
@@ -59,17 +61,20 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 #[tonic::async_trait]
 impl RaftService for Group {
     async fn append_entries(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
-        let request = self.request(request.get_ref()).await?;
+        let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
+        self.check_generation(&request.vote)?;
         answer(&self.raft().append_entries(request).await.map_err(stopped)?)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
-        let request = self.request(request.get_ref()).await?;
+        let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
+        self.check_generation(&request.vote)?;
         answer(&self.raft().vote(request).await.map_err(stopped)?)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
-        let request = self.request(request.get_ref()).await?;
+        let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
+        self.check_generation(&request.vote)?;
         answer(&self.raft().pre_vote(request).await.map_err(stopped)?)
     }
 
@@ -83,6 +88,7 @@ impl RaftService for Group {
         self.check_group(&first.group).await?;
         let (vote, meta) =
             decode(&first.head).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.check_generation(&vote)?;
         let mut snapshot = first.data.to_vec();
         while let Some(piece) = pieces.message().await? {
             if snapshot.len() + piece.data.len() > SNAPSHOT_BYTES_MAX {
@@ -111,14 +117,17 @@ impl RaftService for Group {
     }
 
     async fn hello(&self, request: Request<HelloRequest>) -> Answer<HelloReply> {
-        if let Some(Ok(from)) = request.into_inner().from.map(Member::try_from) {
-            self.meet(from);
+        if let Some(from) = request.into_inner().from {
+            self.note_features(&from);
+            Member::try_from(from).into_iter().for_each(|from| self.meet(from));
         }
         let status = self.status();
         let leader = status.leader.and_then(|leader| status.members.get(&leader));
         let group = self.name().map(|group| group.to_string()).unwrap_or_default();
         Ok(Response::new(HelloReply {
-            sentinel: Some(self.me().into()),
+            sentinel: Some(self.introduction()),
+            group_features: self.features().0,
+            term: status.term,
             initialized: !group.is_empty(),
             members: status.members.values().map(Sentinel::from).collect(),
             leader_id: leader.map(|member| Sentinel::from(member).id).unwrap_or_default(),
@@ -128,6 +137,13 @@ impl RaftService for Group {
     }
 
     async fn join(&self, request: Request<Sentinel>) -> Answer<JoinReply> {
+        let used = self.inner.machine.topology().features_used;
+        if !Features(request.get_ref().features).includes(used) {
+            return Err(Status::failed_precondition(format!(
+                "the group's log needs the features {used}: upgrade this sentinel"
+            )));
+        }
+        self.note_features(request.get_ref());
         let member = Member::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.admit(member).await.map_err(|error| match error {

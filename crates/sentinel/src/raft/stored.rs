@@ -1,15 +1,17 @@
 //! The topology in snapshots, on disk and on the way to other members.
 //!
 //! ```text
-//! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 3  the cluster's history ] ]
+//! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
+//!                       [ 3  the cluster's history ] ]
 //! ```
 //!
 //! What is in brackets was not there at first. Who does not know it passes it over, and who misses it takes it for
-//! empty, so that sentinels of both versions form one group. Later parts follow it in the same way.
+//! empty, so that sentinels of both versions form one group. Part 4 is written only once an entry has
+//! needed a feature, since version 0.2 refuses it.
 
 use std::io;
 
-use slotward_cluster::Topology;
+use slotward_cluster::{Features, Topology};
 
 use super::history::ClusterHistory;
 
@@ -17,6 +19,8 @@ use super::history::ClusterHistory;
 const VERSION: u8 = 1;
 /// The form of what follows that.
 const VERSION_WITH_INDEXES: u8 = 2;
+/// The form of what features have added.
+const VERSION_WITH_FEATURES: u8 = 4;
 /// The form of what comes last.
 const VERSION_WITH_HISTORY: u8 = 3;
 
@@ -28,6 +32,10 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
     if topology.indexes.version > 0 {
         let later = postcard::to_stdvec(&(VERSION_WITH_INDEXES, &topology.indexes));
         bytes.extend(later.map_err(io::Error::other)?);
+    }
+    if topology.features_used != Features::NONE {
+        let later = (VERSION_WITH_FEATURES, topology.features_used, &topology.moves.open);
+        bytes.extend(postcard::to_stdvec(&later).map_err(io::Error::other)?);
     }
     bytes.push(VERSION_WITH_HISTORY);
     bytes.extend(history.encode()?);
@@ -51,6 +59,13 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
     };
     if let [VERSION_WITH_INDEXES, later @ ..] = rest {
         (topology.indexes, rest) = postcard::take_from_bytes(later).map_err(invalid)?;
+    }
+    if let [VERSION_WITH_FEATURES, later @ ..] = rest {
+        ((topology.features_used, topology.moves.open), rest) =
+            postcard::take_from_bytes(later).map_err(invalid)?;
+        if !Features::ALL.includes(topology.features_used) {
+            return Err(newer());
+        }
     }
     match rest {
         [] => Ok((topology, None)),

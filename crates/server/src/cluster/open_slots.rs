@@ -1,8 +1,8 @@
 //! Slots that are moved by hand, key by key: `CLUSTER SETSLOT`, `MIGRATE`, `ASK`, as `redis-cli` does it.
 //!
 //! The owner still serves what it has, and sends clients for the rest to the node that the slot goes to;
-//! that one serves those who say `ASKING`. Who owns the slot is the log's business; this is only known here,
-//! and forgotten when the node ends.
+//! that one serves those who say `ASKING`. The state is part of the topology, so it survives failovers and restarts.
+//! Without sentinels, or with some of version 0.2, it is known only here and forgotten when the node ends.
 //!
 //! **Invariant:** a slot that leaves is not among those that are served without a question, so that no key
 //! is created here behind the back of who moves them.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use parking_lot::Mutex;
-use slotward_cluster::{Route, SlotMap};
+use slotward_cluster::{OpenSlot, Route, SlotMap};
 use slotward_commands::{CmdError, CommandId, Flags};
 use slotward_keyspace::{Db, Locked};
 use slotward_resp::Args;
@@ -31,11 +31,18 @@ pub(crate) enum Open {
 
 /// The slots that are moved by hand.
 #[derive(Debug, Default)]
-pub(crate) struct OpenSlots(Mutex<BTreeMap<Slot, Open>>);
+pub(crate) struct OpenSlots(Mutex<BTreeMap<Slot, (Open, Origin)>>);
+
+/// Where the state of a slot is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Topology,
+    ThisNode,
+}
 
 impl OpenSlots {
     fn get(&self, slot: Slot) -> Option<Open> {
-        self.0.lock().get(&slot).copied()
+        self.0.lock().get(&slot).map(|(open, _)| *open)
     }
 
     /// Whether the slot is moved by hand.
@@ -51,7 +58,7 @@ impl OpenSlots {
     /// What stands behind the node's own line in `CLUSTER NODES`.
     pub(crate) fn shown(&self) -> String {
         let mut text = String::new();
-        for (slot, open) in self.0.lock().iter() {
+        for (slot, (open, _)) in self.0.lock().iter() {
             let written = match open {
                 Open::Migrating(to) => write!(text, " [{slot}->-{to}]"),
                 Open::Importing(from) => write!(text, " [{slot}-<-{from}]"),
@@ -66,7 +73,8 @@ impl OpenSlots {
 pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
     let mut slots = node.open_slots.0.lock();
     match open {
-        Some(open) => slots.insert(slot, open),
+        Some(open) if slots.get(&slot) == Some(&(open, Origin::Topology)) => None,
+        Some(open) => slots.insert(slot, (open, Origin::ThisNode)),
         None => slots.remove(&slot),
     };
     let map = node.slot_map.load();
@@ -80,7 +88,19 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     // Not by who may serve at this moment: a master that is confirmed anew goes on with what it does.
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
-    slots.retain(|slot, open| matches!(open, Open::Migrating(_)) == is_ours(slot));
+    slots.retain(|slot, (open, origin)| {
+        *origin == Origin::ThisNode && matches!(open, Open::Migrating(_)) == is_ours(slot)
+    });
+    if let Some(shard) = shard.filter(|shard| Some(shard.master.node) == map.me()) {
+        let master = |id| map.topology().shards.get(&id).map(|other| other.master.node);
+        slots.extend(map.topology().moves.open_at(shard.id).filter_map(|(slot, open)| {
+            let open = match open {
+                OpenSlot::Migrating(to) => Open::Migrating(master(to)?),
+                OpenSlot::Importing(from) => Open::Importing(master(from)?),
+            };
+            Some((slot, (open, Origin::Topology)))
+        }));
+    }
     let closed = node.moves.closed(map.topology(), shard.map(|shard| shard.id));
     let is_down = is_down(node, map);
     let is_served = |slot| {

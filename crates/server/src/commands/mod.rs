@@ -15,6 +15,7 @@ mod memory_doctor;
 mod migrate;
 mod module;
 mod persistence;
+mod recovery;
 mod scan;
 mod series;
 mod server;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use slotward_cluster::OpenSlot;
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_types::{NodeId, Slot};
@@ -54,10 +55,29 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 ));
             }
         };
+        share(&node, &client, slot, open).await?;
         open_slots::set(&node, slot, open);
         call.reply.ok();
         Ok(())
     })
+}
+
+/// Makes the state part of the topology, so that the next master of the shard has it.
+async fn share(node: &Node, by: &Client, slot: Slot, open: Option<Open>) -> Result<(), CmdError> {
+    let map = node.slot_map.load_full();
+    let topology = map.topology();
+    let shard_of = |id| topology.shard_of(id).map(|shard| shard.id);
+    let mastered =
+        map.me().and_then(|me| topology.shard_of(me).filter(|shard| shard.master.node == me));
+    let Some(own) = mastered else { return Ok(()) };
+    let open = open.and_then(|open| match open {
+        Open::Migrating(to) => shard_of(to).map(OpenSlot::Migrating),
+        Open::Importing(from) => shard_of(from).map(OpenSlot::Importing),
+    });
+    if topology.moves.open.get(&(own.id, slot.get())).copied() == open {
+        return Ok(());
+    }
+    change_cluster(node, by, ClusterChange::OpenSlot { slot, open }).await
 }
 
 fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {

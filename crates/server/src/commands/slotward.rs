@@ -9,7 +9,7 @@ use slotward_failover::StageKey;
 use slotward_types::{Epoch, Incarnation, Millis};
 
 use super::config::is_secret;
-use super::{ADMIN, container, row};
+use super::{ADMIN, container, recovery, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::moves;
 use crate::cluster::questions::{self, Question as _};
@@ -196,6 +196,27 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub("status", 2, "Tells what the node's sentinels know of all nodes, as JSON.", &[]),
             Handler::Async(status),
         ),
+NodeCommand::new(
+sub("topology", 2, "Returns the version and the nodes of the last topology that the node accepted, as JSON.", &[]),
+Handler::Async(recovery::topology),
+),
+NodeCommand::new(
+sub("rebuild", 2, "Rebuilds the sentinel group from the node's topology, after its majority or its log is lost.", &[]).audited(),
+Handler::Async(recovery::rebuild),
+),
+NodeCommand::new(
+sub("takeover", 2, "Promotes this node, also from outside the in-sync set. Writes that it lacks are lost.", &[]).audited(),
+Handler::Async(recovery::takeover),
+),
+NodeCommand::new(
+sub(
+"rollback",
+-3,
+"Lists, reads or deletes the node's rollback files.",
+&[Arg::string("list|read|delete"), Arg::string("name").optional(), Arg::integer("offset").optional()],
+),
+Handler::Async(recovery::rollback),
+),
         NodeCommand::new(
             sub(
                 "history",

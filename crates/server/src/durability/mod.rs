@@ -3,5 +3,6 @@
 pub(crate) mod aof;
 pub(crate) mod load;
 pub(crate) mod loading;
+pub(crate) mod rollback;
 pub(crate) mod saves;
 pub(crate) mod snapshot;

@@ -33,6 +33,11 @@ pub(crate) enum ClusterChange {
         to: NodeId,
     },
     CancelMove(MoveId),
+    /// `SETSLOT … MIGRATING|IMPORTING|STABLE`.
+    OpenSlot {
+        slot: Slot,
+        open: Option<slotward_cluster::OpenSlot>,
+    },
     Replicate(NodeId),
     Forget(NodeId),
     /// A hard reset keeps the node's id, which nobody can mistake for another's.

@@ -56,6 +56,7 @@ use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
 use crate::services::pubsub::PubSub;
+use crate::services::rollback::Rollbacks;
 use crate::services::search::Search;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
@@ -150,6 +151,8 @@ pub(crate) struct Node {
     pub(crate) saves: Saves,
     /// What snapshots hold in memory.
     pub(crate) pressure: Arc<Pressure>,
+    /// Files with data that the node had to discard.
+    pub(crate) rollbacks: Rollbacks,
     /// Where connections wait whose replies are held back.
     pub(crate) gates: Arc<Gates>,
     /// The append-only log.
@@ -276,6 +279,7 @@ impl Node {
             timers_paused: AtomicBool::new(false),
             saves: Saves::default(),
             pressure: Arc::default(),
+            rollbacks: Rollbacks::default(),
             aof: Aof::new(gates.clone()),
             in_sync: InSync::new(gates.clone()),
             gates,

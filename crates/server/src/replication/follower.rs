@@ -67,6 +67,8 @@ pub(super) enum Broken {
     Stream(#[from] StreamError),
     #[error(transparent)]
     Unapplied(#[from] Unapplied),
+    #[error("{0:#}")]
+    Rollback(anyhow::Error),
 }
 
 impl Broken {
@@ -329,6 +331,11 @@ impl Follower {
         if let Some((us, _)) = self.order.members {
             replication.tell(NodeEvent::LinkSyncing { epoch: us.epoch });
         }
+        if self.order.members.is_some() {
+            let saving =
+                super::divergence::save(node, slotward_replication::Resume { id, next: offset });
+            alive_until(wire, saving).await?.map_err(Broken::Rollback)?;
+        }
         let payload = Payload::new(framing);
         let outcome = match wire.stream.plain_socket() {
             Some(socket) => {
@@ -357,6 +364,11 @@ impl Follower {
                 let old = node.keyspace.replace(&loaded.keyspace);
                 let search = node.search.take_loaded(&loaded.search);
                 replication.log.restart(id, offset, Some(db));
+                if let Some((us, _)) = self.order.members {
+                    let shard =
+                        node.slot_map.load().topology().shard_of(us.node).map(|shard| shard.id);
+                    replication.set_history(shard.map(|shard| (shard, us.epoch)));
+                }
                 node.tracking.flush();
                 search.map(|()| old)
             })

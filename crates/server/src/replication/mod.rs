@@ -10,6 +10,7 @@
 
 mod bulk;
 mod commands;
+mod divergence;
 mod drain;
 mod follower;
 mod handover;
@@ -268,6 +269,18 @@ impl Replication {
     /// Says which shard's history the data are.
     pub(crate) fn set_history(&self, history: Option<(ShardId, Epoch)>) {
         *self.history.lock() = history;
+    }
+
+    /// The same from the control plane, which may not know yet of a data set that has just been replaced. Data keep their
+    /// history while the node waits for those of another shard.
+    pub(crate) fn advance_history(&self, next: Option<(ShardId, Epoch)>) {
+        let mut history = self.history.lock();
+        let stays = history.zip(next).is_some_and(|((shard, epoch), (to, at))| {
+            at == Epoch(0) || (shard == to && at < epoch)
+        });
+        if !stays {
+            *history = next;
+        }
     }
 
     /// Whether others have, or had, the same stream.

@@ -656,7 +656,13 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> Result<(), Ended> {
         if framed && let Some((sent, lease)) = self.replica.ping.lock().take() {
-            push_stamp_frame(out, sent, lease, self.node.replication.log.end());
+            let role = &self.node.role;
+            let end = if role.holds_lease(role.load()) {
+                self.node.replication.log.end()
+            } else {
+                slotward_replication::Freshness::NO_LEASE
+            };
+            push_stamp_frame(out, sent, lease, end);
         }
         let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
         if is_nothing_new || self.gathers_until(reader).is_some() {
@@ -844,6 +850,10 @@ impl Session {
         let held = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
         self.node.in_sync.on_ack(epoch, from, held);
         if let Some(sent) = stamp {
+            // A replica whose disk takes nothing lags, and leaves the in-sync set.
+            let has_log = self.replica.durable().is_some();
+            let offset =
+                if has_log && self.node.in_sync.is_used(&self.node) { held } else { offset };
             let ack = LeaseAck { from, epoch, sent: Millis(sent), offset };
             self.node.replication.tell(NodeEvent::LeaseAck(ack));
         }

@@ -13,6 +13,7 @@ pub(crate) mod observe;
 pub(crate) mod pause;
 pub(crate) mod pressure;
 pub(crate) mod pubsub;
+pub(crate) mod rollback;
 pub(crate) mod search;
 pub(crate) mod stats;
 pub(crate) mod tls;

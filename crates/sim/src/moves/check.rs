@@ -66,15 +66,9 @@ impl World {
         }
     }
 
-    /// Whether a node has a write, or a copy with it that has arrived.
+    /// Whether a node has a write, served or staged.
     fn will_have(&self, index: usize, slot: u16, write: u64) -> bool {
-        let node = &self.nodes[index];
-        let staged = node.staged.iter().find(|(key, _)| {
-            let arrived = self.truth.moves.arrived_at(key.id, node.shard);
-            arrived.is_some_and(|slots| slots.contains(real(slot)))
-        });
-        let place = staged.map_or(&node.live, |(_, staged)| staged);
-        place.get(&slot).is_some_and(|writes| writes.contains(&write))
+        self.nodes[index].live.get(&slot).is_some_and(|writes| writes.contains(&write))
     }
 
     /// Whether everything has come together; if not, what has not.
@@ -90,8 +84,8 @@ impl World {
             if node.log.len() != master.log.len() || !node.is_prefix_of(&master.log) {
                 return Some(format!("n{index} never has what its master has"));
             }
-            if let Some(key) = node.staged.keys().next() {
-                return Some(format!("n{index} keeps the copy of move {}", key.id));
+            if !node.machine.stages().is_empty() {
+                return Some(format!("n{index} keeps a staged copy"));
             }
             let owned = |slot: u16| self.owner_of(slot) == node.shard;
             if let Some(slot) = node.live.keys().find(|&&slot| !owned(slot)) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotward_cluster::{Member, MoveId, ShardId, SlotRanges};
-use slotward_failover::{MoveConfig, MoveData, MoveMachine, MoveRecord, Piece, StageKey, Stages};
+use slotward_failover::{MoveConfig, MoveData, MoveMachine, MoveRecord, Piece, StageKey};
 use slotward_types::{Epoch, ReplOffset};
 
 /// Which writes each slot has seen.
@@ -67,7 +67,12 @@ pub(super) struct Node {
     pub(super) machine: MoveMachine,
     pub(super) log: Vec<Record>,
     pub(super) live: Data,
-    pub(super) staged: BTreeMap<StageKey, Data>,
+    /// The slots of each copy that its log has begun. Their keys are in `live`, as in the server.
+    pub(super) staged: BTreeMap<StageKey, SlotRanges>,
+    /// How much of the log is on disk, and whether the disk takes more.
+    pub(super) saved: usize,
+    pub(super) disk_full: bool,
+    pub(super) flushing: bool,
     /// The newest epoch whose order it has carried out, and the epoch it is master in.
     pub(super) seen: Epoch,
     pub(super) acting: Option<Epoch>,
@@ -84,19 +89,16 @@ pub(super) struct Node {
 impl Node {
     /// A node that starts with this log; its data follows from that.
     pub(super) fn start(config: MoveConfig, shard: ShardId, run: u64, log: Vec<Record>) -> Self {
-        let mut stages = Stages::default();
-        for record in &log {
-            if let What::Move(record, _) = &record.what {
-                stages.apply(record);
-            }
-        }
         let mut node = Node {
             member: config.me,
             shard,
             up: true,
             frozen: false,
             run,
-            machine: MoveMachine::new(config, stages),
+            machine: MoveMachine::new(config),
+            saved: log.len(),
+            disk_full: false,
+            flushing: false,
             log: Vec::new(),
             live: Data::new(),
             staged: BTreeMap::new(),
@@ -132,7 +134,11 @@ impl Node {
     pub(super) fn data(&mut self) -> MoveData {
         let held = if self.acting.is_some() { self.held() } else { 0 };
         self.high_water = self.high_water.max(held);
-        MoveData { end: self.end(), held: ReplOffset(held as u64) }
+        if !self.disk_full && std::mem::take(&mut self.flushing) {
+            self.saved = self.log.len();
+        }
+        let saved = ReplOffset(self.saved as u64);
+        MoveData { end: self.end(), held: ReplOffset(held as u64), saved, synced: saved }
     }
 
     /// Appends a record and does what it says.
@@ -141,26 +147,23 @@ impl Node {
             What::Write { slot, write } => {
                 self.live.entry(*slot).or_default().insert(*write);
             }
-            What::Move(MoveRecord::Begin { key, .. }, _) => {
-                self.staged.insert(*key, Data::new());
+            What::Move(MoveRecord::Begin { key, slots, .. }, _) => {
+                self.live.retain(|&slot, _| !contains(slots, slot));
+                self.staged.insert(*key, slots.clone());
             }
-            What::Move(MoveRecord::Piece { key, .. }, data) => {
-                let staged = self.staged.entry(*key).or_default();
+            What::Move(MoveRecord::Piece { .. }, data) => {
                 for (slot, writes) in data.iter() {
-                    staged.entry(*slot).or_default().extend(writes);
+                    self.live.entry(*slot).or_default().extend(writes);
                 }
             }
-            What::Move(MoveRecord::Install { key, slots }, _) => {
-                let mut staged = self.staged.remove(key).unwrap_or_default();
-                for slot in slots.slots() {
-                    let slot = slot.get();
-                    self.live.insert(slot, staged.remove(&slot).unwrap_or_default());
-                }
-            }
-            What::Move(MoveRecord::Drop { key }, _) => {
+            What::Move(MoveRecord::Install { key, .. }, _) => {
                 self.staged.remove(key);
             }
-            What::Move(MoveRecord::Leave { slots }, _) => {
+            What::Move(MoveRecord::Drop { key }, _) => {
+                let slots = self.staged.remove(key).unwrap_or_default();
+                self.live.retain(|&slot, _| !contains(&slots, slot));
+            }
+            What::Move(MoveRecord::Leave { slots } | MoveRecord::Discard { slots }, _) => {
                 self.live.retain(|&slot, _| !contains(slots, slot));
             }
         }
@@ -179,7 +182,12 @@ impl Node {
 
     /// Whether this node holds the whole snapshot of a move that has arrived: staged or installed.
     pub(super) fn has_snapshot(&self, id: MoveId) -> bool {
-        self.log.iter().any(|record| match &record.what {
+        self.has_snapshot_within(id, self.log.len())
+    }
+
+    /// The same among the first `records` of its log.
+    pub(super) fn has_snapshot_within(&self, id: MoveId, records: usize) -> bool {
+        self.log.iter().take(records).any(|record| match &record.what {
             What::Move(MoveRecord::Piece { key, piece: Piece::Part(_, Some(_)) }, _) => {
                 key.id == id
             }

@@ -258,7 +258,37 @@ fn hearing_late_that_a_move_began_wipes_nothing() {
         world.quiet(6, &|_| false);
         world.write_through(0);
     };
-    breaks(story, true, Plant::MoveLateBegunWipes, "without it");
+    ends_well(story);
+}
+
+#[test]
+fn a_master_that_returns_keeps_what_arrived_in_its_absence() {
+    let story: Story = |world| {
+        world.write_through(0);
+        world.begin_one();
+        world.quiet(8, &is_commit);
+        // The move ends with the target's epoch, and the next one brings the slot to its successor.
+        world.fail_over(shard(2), 3);
+        world.quiet(8, &|_| false);
+        world.begin_one();
+        world.quiet(20, &|_| false);
+        world.fail_over(shard(2), 2);
+        world.quiet(8, &|_| false);
+    };
+    breaks(story, true, Plant::MoveStagesOutliveEpoch, "without it");
+}
+
+#[test]
+fn the_copy_is_on_the_targets_disk_before_the_commit() {
+    let story: Story = |world| {
+        world.write_through(0);
+        world.nodes[2].disk_full = true;
+        world.begin_one();
+        world.quiet(12, &|_| false);
+        world.nodes[2].disk_full = false;
+        world.quiet(12, &|_| false);
+    };
+    breaks(story, true, Plant::MoveDiskNotAwaited, "a power cut would lose");
 }
 
 #[test]
@@ -358,7 +388,7 @@ fn the_targets_failover_before_the_commit_cancels() {
         assert!(world.truth.moves.running.is_empty());
         world.quiet(6, &|_| false);
         assert!(world.executes(0), "the source goes on");
-        assert!(world.nodes[3].staged.is_empty(), "and nothing is left of the copy");
+        assert!(!world.nodes[3].live.contains_key(&0), "and nothing is left of the copy");
         world.write_through(0);
     });
 }

@@ -306,7 +306,17 @@ impl World {
         let node = &mut self.nodes[index];
         let (run, me) = (node.run, (index, node.run));
         match effect {
-            MoveEffect::Propose(entry) => self.flights.push(Flight::Propose(entry)),
+            MoveEffect::Propose(entry) => {
+                if let Entry::CommitMove { id, .. } = entry
+                    && !node.has_snapshot_within(id, node.saved)
+                {
+                    self.violated(format!(
+                        "n{index} commits move {id}, which a power cut would lose"
+                    ));
+                }
+                self.flights.push(Flight::Propose(entry));
+            }
+            MoveEffect::Flush { .. } => node.flushing = true,
             MoveEffect::Append(record) => {
                 if let MoveRecord::Install { key, .. } = &record
                     && !self.committed.contains(&key.id)
@@ -498,16 +508,14 @@ impl World {
         if !linked || !self.nodes[index].awake() {
             return;
         }
-        let run = self.nodes[index].run;
         if !self.nodes[index].is_prefix_of(&self.nodes[master].log) {
             // A full synchronisation, complete when it takes the old copy's place.
-            let (log, stages) =
-                (self.nodes[master].log.clone(), self.nodes[master].machine.stages().clone());
+            let log = self.nodes[master].log.clone();
             let (live, staged) =
                 (self.nodes[master].live.clone(), self.nodes[master].staged.clone());
             let node = &mut self.nodes[index];
             (node.log, node.live, node.staged) = (log, live, staged);
-            self.step(index, MoveEvent::Replaced(stages), &Arc::default(), (index, run));
+            node.saved = 0;
             return;
         }
         let has = self.nodes[index].log.len();
@@ -515,14 +523,7 @@ impl World {
         let upto = self.nodes[master].log.len().min(has.saturating_add(most));
         let records = self.nodes[master].log[has..upto].to_vec();
         for record in records {
-            let moved = match &record.what {
-                What::Move(record, _) => Some(record.clone()),
-                What::Write { .. } => None,
-            };
             self.nodes[index].append(record);
-            if let Some(record) = moved {
-                self.step(index, MoveEvent::Replicated(record), &Arc::default(), (index, run));
-            }
         }
     }
 

@@ -155,7 +155,7 @@ impl World {
     }
 
     fn on_promoted(&mut self, shard: ShardId, basis: Basis) {
-        if basis == Basis::AllRestarted {
+        if matches!(basis, Basis::AllRestarted | Basis::Forced) {
             // Nobody who had acknowledged anything is left.
             let name = &self.topology().shards[&shard].name;
             let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);

@@ -4,6 +4,7 @@
 //! here as they are in a process.
 
 mod clients;
+mod folders;
 mod group;
 mod meter;
 mod net;
@@ -87,7 +88,10 @@ enum Machine {
 struct Disk {
     revoked: Revocations,
     state: NodeState,
-    incarnation: u64,
+/// As it was when the folder was last copied.
+copy: NodeState,
+/// Rises with every start, whatever becomes of the folder: the server takes it from the clock.
+incarnation: u64,
     /// What is being written, in order.
     writing: VecDeque<Kept>,
     free_at: u64,
@@ -491,6 +495,7 @@ impl World {
                 let voters = (0..self.group.voters).map(|s| SentinelId(s as u64)).collect();
                 let leader = Some(SentinelId(self.group.leader as u64));
                 self.step_sentinel(proc, SentinelEvent::Leader { leader, voters });
+                self.step_sentinel(proc, SentinelEvent::Features(slotward_cluster::Features::ALL));
             }
             Event::Sentinel(event) => self.step_sentinel(proc, event),
             Event::Node(event) => self.step_node(proc, event),

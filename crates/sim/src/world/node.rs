@@ -43,6 +43,7 @@ impl World {
             lag_bytes_max: LAG_BYTES_MAX,
             stop_wait: Millis(5000),
             followers: 0,
+            last_topology: None,
         };
         NodeMachine::new(self.local(proc), config)
     }
@@ -55,6 +56,8 @@ impl World {
             offset: resume.next,
             written: resume.next,
             in_sync: !self.plan.seed.is_multiple_of(4),
+            stale_failover: false,
+            rollback_files: 0,
         };
         if let NodeEvent::LeaseAck(ack) = &event {
             self.procs[proc].plane.high_water.on_ack(ack.epoch, ack.from, ack.offset);

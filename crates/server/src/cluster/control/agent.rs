@@ -1,6 +1,9 @@
 //! The task that owns the node's machine: one inbox, no lock.
 
+mod recovery;
+
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +17,8 @@ use slotward_failover::{
 };
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
-use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
-use tokio::sync::{mpsc, oneshot};
+use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::changes;
@@ -25,7 +28,7 @@ use super::orphans::Orphans;
 use super::own_place;
 use super::state_file::StateFile;
 use super::streams::{self, Sentinel, Stream};
-use super::{ClusterChange, NotChanged, SentinelGroup, release};
+use super::{ClusterChange, NotChanged, SentinelGroup, release, topology_file};
 use crate::node::Node;
 use crate::platform::clock;
 
@@ -42,6 +45,8 @@ const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
 /// Between two looks for masters without replicas.
 const ORPHANS_EVERY: Millis = Millis(1000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
+/// Between two attempts to write the node's state.
+const STATE_RETRY: Duration = Duration::from_millis(200);
 
 /// What reaches the task.
 #[derive(Debug)]
@@ -56,6 +61,14 @@ pub(super) enum Input {
     Change(ClusterChange, String, oneshot::Sender<Result<String, NotChanged>>),
     /// An operator asks what the sentinels know.
     Status(oneshot::Sender<Option<String>>),
+    /// An operator asks for the last topology that the node accepted.
+    LastTopology(oneshot::Sender<Option<String>>),
+    /// An operator has the sentinels' group rebuilt from it.
+    Rebuild(oneshot::Sender<Result<(), String>>),
+    /// A sentinel hears another process with this node's id.
+    Duplicate,
+    /// The log has registered this later run of the node.
+    Superseded(Incarnation),
     /// An operator asks what happened.
     History { since_ms: u64, count: u64, to: oneshot::Sender<Option<String>> },
     /// An entry whose fate shows in the topology.
@@ -94,6 +107,7 @@ pub(super) struct Waiter {
 pub(super) struct Parts {
     pub(super) node: Arc<Node>,
     pub(super) file: StateFile,
+    pub(super) topology_path: PathBuf,
     pub(super) config: NodeConfig,
     /// This node as it wants to be known.
     pub(super) myself: Registration,
@@ -122,6 +136,15 @@ struct Agent {
     /// When they were last looked for.
     orphans_at: Millis,
     effects: Vec<NodeEffect>,
+    file: Arc<StateFile>,
+    topology_path: PathBuf,
+    /// The last topology that the node accepted, also in an earlier run; written to `topology_path`.
+    accepted: watch::Sender<Arc<Topology>>,
+    /// Whether the log has ever known this run.
+    was_registered: bool,
+    /// What has been logged.
+    was_ahead: bool,
+    is_superseded: bool,
     /// Whether the last order has been given.
     is_released: bool,
 }
@@ -129,15 +152,32 @@ struct Agent {
 /// Runs the node's side of the control plane until the process ends. To be called inside a
 /// `LocalSet`.
 pub(super) async fn run(parts: Parts) {
-    let Parts { node, file, config, myself, sentinels, health, inbox: (to_self, mut inbox) } =
-        parts;
+    let Parts {
+        node,
+        file,
+        topology_path,
+        config,
+        myself,
+        sentinels,
+        health,
+        inbox: (to_self, mut inbox),
+    } = parts;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
     let (orders, to_carry_out) = mpsc::unbounded_channel();
     let (disk, to_write) = mpsc::unbounded_channel();
     tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), to_carry_out, to_self.clone()));
-    tokio::task::spawn_local(write_states(file, to_write, to_self.clone()));
+    let file = Arc::new(file);
+    tokio::task::spawn_local(write_states(Arc::clone(&file), to_write, to_self.clone()));
+    let (accepted, to_keep) = watch::channel(config.last_topology.clone().unwrap_or_default());
+    tokio::task::spawn_local(topology_file::keep(topology_path.clone(), to_keep));
     let mut agent = Agent {
+        file,
+        topology_path,
+        accepted,
+        was_registered: false,
+        was_ahead: false,
+        is_superseded: false,
         machine: NodeMachine::new(clock::boot_now(), config),
         node,
         myself,
@@ -174,36 +214,32 @@ pub(super) async fn run(parts: Parts) {
     }
 }
 
-/// Writes promises one after the other; one that a later one has overtaken is skipped.
+/// Writes promises one after the other; one that a later one has overtaken is skipped. Each write is a whole new file,
+/// so one that failed can be repeated. Until it succeeds the node keeps the promise and does not act on it.
 async fn write_states(
-    file: StateFile,
+    file: Arc<StateFile>,
     mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
     inbox: mpsc::UnboundedSender<Input>,
 ) {
-    let file = Arc::new(file);
     while let Some(mut newest) = states.recv().await {
-        while let Ok(newer) = states.try_recv() {
-            newest = newer;
+        for attempt in 0u64.. {
+            while let Ok(newer) = states.try_recv() {
+                newest = newer;
+            }
+            let (writing, state) = (Arc::clone(&file), newest.1);
+            let written = tokio::task::spawn_blocking(move || writing.write(state)).await;
+            let Err(error) = written.map_err(std::io::Error::other).flatten() else { break };
+            if attempt == 0 {
+                tracing::error!(
+                    event = "disk-failed",
+                    advice = "make room in the folder of the setting dir; the node then goes on by itself",
+                    "cannot write the node's state: {error}"
+                );
+            }
+            tokio::time::sleep(STATE_RETRY).await;
         }
-        let (id, state) = newest;
-        let writing = Arc::clone(&file);
-        let written = tokio::task::spawn_blocking(move || writing.write(state)).await;
-        match written {
-            Ok(Ok(())) => {
-                if inbox.send(Input::Event(NodeEvent::Persisted(id))).is_err() {
-                    return;
-                }
-            }
-            // What may or may not be on disk is not tried again: the node keeps the promise it
-            // could not write down, and so takes part in nothing until it is started anew.
-            Ok(Err(error)) => {
-                tracing::error!("cannot write the node's state: {error}; the node stands still");
-                return;
-            }
-            Err(error) => {
-                tracing::error!("writing the node's state failed: {error}");
-                return;
-            }
+        if inbox.send(Input::Event(NodeEvent::Persisted(newest.0))).is_err() {
+            return;
         }
     }
 }
@@ -225,6 +261,8 @@ impl Agent {
         if now.since(self.orphans_at) >= ORPHANS_EVERY {
             self.orphans_at = now;
             self.adopt(now);
+            self.report_ahead();
+            self.tend_rollbacks();
         }
     }
 
@@ -287,21 +325,16 @@ impl Agent {
                 });
             }
             Input::Announce(sentinel_group, published) => {
-                let settings = &self.node.live.load().settings;
-                let myself =
-                    super::registration(settings, self.myself.member, sentinel_group.as_ref());
-                let known = self.machine.topology().cloned().unwrap_or_default();
-                self.data_plane.publish(&orders::with_myself(known, &myself));
-                drop(published);
-                if self.myself != myself {
-                    self.myself = myself.clone();
-                    self.step(NodeEvent::Announced(Box::new(myself)));
-                }
+                self.announce(sentinel_group.as_ref(), published)
             }
+            Input::LastTopology(to) => self.describe_topology(to),
+            Input::Rebuild(to) => self.rebuild(to),
+            Input::Duplicate => self.on_duplicate(),
+            Input::Superseded(by) => self.on_superseded(by),
             Input::Status(to) => {
                 let sentinels = self.by_reach();
                 tokio::task::spawn_local(async move {
-                    drop(to.send(streams::status(&sentinels).await));
+                    drop(to.send(streams::status(&sentinels).await.map(|status| status.json)));
                 });
             }
             Input::History { since_ms, count, to } => {
@@ -325,6 +358,22 @@ impl Agent {
             }
             Input::Release(released, to) => drop(to.send(self.release(released))),
             Input::Released => {}
+        }
+    }
+
+    fn announce(
+        &mut self,
+        sentinel_group: Option<&SentinelGroup>,
+        published: std::sync::mpsc::Sender<()>,
+    ) {
+        let settings = &self.node.live.load().settings;
+        let myself = super::registration(settings, self.myself.member, sentinel_group);
+        let known = self.machine.topology().cloned().unwrap_or_default();
+        self.data_plane.publish(&orders::with_myself(known, &myself));
+        drop(published);
+        if self.myself != myself {
+            self.myself = myself.clone();
+            self.step(NodeEvent::Announced(Box::new(myself)));
         }
     }
 
@@ -395,11 +444,13 @@ impl Agent {
         let (repl_id, offset) = self.node.replication.data_plane();
         let in_sync = self.node.in_sync.is_used(&self.node);
         let written = self.node.replication.written();
-        let data = DataPlane { repl_id, offset, written, in_sync };
+        let stale_failover = self.node.live.load().settings.stale_replica_failover;
+        let rollback_files = self.node.rollbacks.count();
+        let data = DataPlane { repl_id, offset, written, in_sync, stale_failover, rollback_files };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);
         let (shard, epoch) = self.machine.history();
-        self.node.replication.set_history(shard.map(|shard| (shard, epoch)));
+        self.node.replication.advance_history(shard.map(|shard| (shard, epoch)));
         for effect in effects.drain(..) {
             self.perform(effect);
         }
@@ -439,6 +490,8 @@ impl Agent {
             NodeEffect::Detach => self.order(Order::Detach),
             NodeEffect::Release(released) => {
                 self.is_released = true;
+                // The file may not be there.
+                let _absent = std::fs::remove_file(&self.topology_path);
                 self.order(Order::Release(released));
             }
             NodeEffect::Halt(id) => self.order(Order::Halt(id)),
@@ -507,6 +560,9 @@ impl Agent {
             }
         }
         self.name_log(&topology);
+        self.accepted.send_replace(Arc::clone(&topology));
+        let me = self.myself.member;
+        self.was_registered |= topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
         self.emptied.look(clock::boot_now(), self.myself.member.node, &topology);
         let shown = orders::with_myself(topology.clone(), &self.myself);
         self.data_plane.publish(&shown);
@@ -559,6 +615,16 @@ impl Agent {
             if let Outcome::Rejected(rejected) = &outcome {
                 tracing::debug!("refused: {rejected}");
             }
+            if let (Entry::Register(own), Outcome::Rejected(Rejected::StaleIncarnation)) =
+                (&entry, &outcome)
+                && let Some(topology) = sentinels[0].topology(streams::PATIENCE).await
+                && let Some(later) = topology
+                    .nodes
+                    .get(&own.member.node)
+                    .filter(|node| node.incarnation > own.member.incarnation)
+            {
+                drop(inbox.send(Input::Superseded(later.incarnation)));
+            }
             drop(inbox.send(Input::Event(NodeEvent::Proposed(id, outcome))));
         });
     }
@@ -596,6 +662,7 @@ impl Agent {
             topology: self.machine.topology(),
             me: self.machine.member(),
             role: self.machine.role(),
+            features: self.machine.features(),
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(to.send(Err(refusal.into()))),
@@ -659,5 +726,5 @@ fn is_early(rejected: &Rejected, me: NodeId) -> bool {
 
 /// Which way a failover asked for by a client goes about it.
 pub(super) fn mode(force: bool) -> FailoverMode {
-    if force { FailoverMode::Force } else { FailoverMode::HandOver }
+    if force { FailoverMode::Takeover } else { FailoverMode::HandOver }
 }

@@ -3,7 +3,7 @@
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use slotward_cluster::{Member, Shard, SlotRanges, Topology};
+use slotward_cluster::{Features, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_failover::{Entry, FailoverMode, NodeRole};
 use slotward_keyspace::{DbIndex, DbSet};
 use slotward_types::{Epoch, NodeId, Slot};
@@ -17,6 +17,8 @@ pub(super) struct ChangeContext<'a> {
     pub(super) topology: Option<&'a Arc<Topology>>,
     pub(super) me: Member,
     pub(super) role: NodeRole,
+    /// What all sentinels support.
+    pub(super) features: Features,
 }
 
 /// What a change becomes.
@@ -43,8 +45,9 @@ pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Pl
             let host = known.unwrap_or(host);
             propose(Entry::Meet { by: node.node, host, port })
         }
-        ClusterChange::AddSlots(slots) => propose(Entry::AddSlots { node, slots: set(slots) }),
-        ClusterChange::DelSlots(slots) => propose(Entry::DelSlots { node, slots: set(slots) }),
+        ClusterChange::AddSlots(slots) => add_slots(view, set(slots)),
+        ClusterChange::DelSlots(slots) => del_slots(view, set(slots)),
+        ClusterChange::OpenSlot { slot, open } => open_slot(view, slot, open),
         ClusterChange::FlushSlots => flush_slots(view),
         ClusterChange::GiveSlots { slots, to } => {
             propose(Entry::GiveSlots { by: node, slots: set(slots), to })
@@ -90,6 +93,42 @@ pub(super) fn known_host(topology: &Topology, host: &str, port: u16) -> Option<S
     let resolved = (host, port).to_socket_addrs().into_iter().flatten();
     let mut known = resolved.map(|address| address.ip().to_string());
     known.find(|ip| topology.node_at(ip, port).is_some())
+}
+
+/// The shard that owns all these slots, if none of its members is left.
+fn lost_owner<'t>(view: &ChangeContext<'t>, slots: &SlotRanges) -> Option<&'t Shard> {
+    let owner = view.topology?.owner_of(slots.slots().next()?)?;
+    (owner.slots.includes(slots) && owner.is_lost(&super::health(view.node))).then_some(owner)
+}
+
+fn has_restarted(view: &ChangeContext<'_>, master: Member) -> bool {
+    view.topology
+        .and_then(|topology| topology.nodes.get(&master.node))
+        .is_some_and(|node| node.member() != master)
+}
+
+/// Slots of a lost shard are given up in the name of its master, as `redis-cli --cluster fix` needs it. The log refuses
+/// that for a master that has restarted; then they change their owner with the `ADDSLOTS` that follows.
+fn del_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
+    match lost_owner(view, &slots) {
+        Some(lost) if has_restarted(view, lost.master) => Ok(Plan::Done("OK".to_owned())),
+        lost => propose(Entry::DelSlots { node: lost.map_or(view.me, |lost| lost.master), slots }),
+    }
+}
+
+fn add_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
+    if lost_owner(view, &slots).is_some_and(|lost| has_restarted(view, lost.master)) {
+        return propose(Entry::GiveSlots { by: view.me, slots, to: view.me.node });
+    }
+    propose(Entry::AddSlots { node: view.me, slots })
+}
+
+/// With sentinels of an older version the state stays with this node.
+fn open_slot(view: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
+    if open.is_some() && !view.features.includes(Features::OPEN_SLOTS) {
+        return Ok(Plan::Done("OK".to_owned()));
+    }
+    propose(Entry::SetOpenSlot { by: view.me, slot: slot.get(), open })
 }
 
 fn flush_slots(view: &ChangeContext<'_>) -> Result<Plan, String> {
@@ -149,8 +188,16 @@ fn bump_epoch(view: &ChangeContext<'_>) -> Result<Plan, String> {
 }
 
 fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
-    if view.role != NodeRole::Replica {
+    let shard = view.topology.and_then(|topology| topology.shard_of(view.me.node));
+    let shard = shard.filter(|shard| shard.master != view.me && view.role != NodeRole::Master);
+    let Some(shard) = shard else {
         return Err("ERR You should send CLUSTER FAILOVER to a replica".to_owned());
+    };
+    if force
+        && !shard.in_sync.members.contains(&view.me)
+        && !view.features.includes(Features::FORCED_PROMOTION)
+    {
+        return Err("ERR this node is not in the in-sync set, and promoting it needs the feature forced-promotion: upgrade all sentinels first".to_owned());
     }
     if !force && !view.node.replication.is_in_sync() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());

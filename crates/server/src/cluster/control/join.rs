@@ -110,6 +110,11 @@ impl Hosting {
         }
     }
 
+    /// Whether a sentinel lives in this node.
+    pub(super) fn is_running(&self) -> bool {
+        self.running.lock().is_some()
+    }
+
     /// Has it leave its group in order.
     pub(crate) fn stop(&self) {
         let running = self.running.lock().take();

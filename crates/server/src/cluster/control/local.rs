@@ -161,6 +161,7 @@ impl LocalAuthority {
             topology: Some(&topology),
             me: self.me,
             role: NodeRole::Master,
+            features: slotward_cluster::Features::NONE,
         };
         match changes::plan(&view, change)? {
             changes::Plan::Done(answer) => Ok(answer),

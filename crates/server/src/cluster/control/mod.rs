@@ -23,6 +23,7 @@ mod state_file;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod topology_file;
 mod versions;
 
 use std::net::UdpSocket;
@@ -192,9 +193,36 @@ pub(crate) async fn history(node: &Node, since_ms: u64, count: u64) -> Result<St
     told.ok_or_else(|| "NOQUORUM none of this node's sentinels tells the history".to_owned())
 }
 
-/// What is seen of the other nodes.
+/// The last topology that the node accepted, as a JSON document for `slotward cluster recover`.
+pub(crate) async fn last_topology(node: &Node) -> Option<String> {
+    let (to, answer) = oneshot::channel();
+    say(node, Input::LastTopology(to));
+    answer.await.ok().flatten()
+}
+
+/// Has the node's sentinels rebuild their group from that topology.
+///
+/// # Errors
+/// The reply's text.
+pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
+    let (to, answer) = oneshot::channel();
+    say(node, Input::Rebuild(to));
+    answer.await.map_err(|_| "ERR this node has no sentinels")?
+}
+
+/// What is seen of the nodes. Whether this one serves as a master is known best here.
 pub(crate) fn health(node: &Node) -> Health {
-    node.control.get().map(|control| Health::clone(&control.health.load())).unwrap_or_default()
+    let mut health =
+        node.control.get().map(|control| Health::clone(&control.health.load())).unwrap_or_default();
+    let (map, word) = (node.slot_map.load(), node.role.load());
+    if let Some(me) = map.me().filter(|_| word.is_managed()) {
+        let mastered = map.topology().shard_of(me).filter(|shard| shard.master.node == me);
+        let serves =
+            |epoch| word.is_master() && word.epoch() == epoch && node.role.holds_lease(word);
+        health.0.entry(me).or_default().waiting =
+            mastered.is_some_and(|shard| !serves(shard.epoch));
+    }
+    health
 }
 
 /// The folder of the node's files: the process has changed into it.
@@ -394,7 +422,15 @@ fn connect(
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&alone);
     // What another shard's epochs were says nothing in this one.
     let kept = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
+    let topology_path = topology_file::path(node.live.load().settings.own_port());
+    let is_own = |topology: &Topology| {
+        topology.shard_of(file.member().node).map(|shard| shard.id) == file.state().shard
+    };
+    if let Err(error) = node.rollbacks.prune(&node.live.load().settings, clock::unix_now()) {
+        tracing::warn!("cannot read the folder of rollback files: {error}");
+    }
     let config = NodeConfig {
+        last_topology: topology_file::read(&topology_path).filter(is_own).map(Arc::new),
         registration,
         sentinels: u32::try_from(sentinels.len())?,
         state: file.state(),
@@ -414,7 +450,7 @@ fn connect(
     };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let parts = Parts { node, file, config, myself, sentinels, health, inbox };
+    let parts = Parts { node, file, topology_path, config, myself, sentinels, health, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {

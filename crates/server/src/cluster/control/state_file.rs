@@ -1,15 +1,22 @@
 //! What a node keeps on its disk: who it is, which run this is, the highest epoch it has promised.
 //!
 //! **Invariant:** a file is replaced as a whole, and what replaced it is on disk, with its folder,
-//! before anybody is told so.
+//! before anybody is told so. Only on a full disk is it overwritten in place, within one sector.
 
 use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use slotward_cluster::{Member, ShardId};
 use slotward_failover::NodeState;
 use slotward_types::{Epoch, Incarnation, NodeId};
+
+use crate::platform::clock;
+
+/// Random values that an incarnation has for each millisecond. It stays below 2^53, for readers of JSON.
+const RUNS_PER_MS: u64 = 1024;
 
 /// A node's memory of itself.
 #[derive(Debug)]
@@ -17,6 +24,8 @@ pub(super) struct StateFile {
     path: PathBuf,
     member: Member,
     state: NodeState,
+    /// What the file was last to hold: the promise, and the incarnation that the next run has to exceed.
+    written: Mutex<(NodeState, Incarnation)>,
     /// Held for as long as the process lives: two processes must not be the same node.
     _lock: File,
 }
@@ -38,8 +47,13 @@ impl StateFile {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
         };
-        let member = Member { node: id, incarnation: Incarnation(incarnation.0 + 1) };
-        let file = StateFile { path, member, state, _lock: lock };
+        // From the clock and not from the file alone: a copy of the folder must not repeat a run.
+        let random = u64::from_le_bytes(slotward_system::random_bytes()?) % RUNS_PER_MS;
+        let next =
+            (clock::unix_now().0.unsigned_abs() * RUNS_PER_MS).max(incarnation.0.saturating_add(1));
+        let member = Member { node: id, incarnation: Incarnation(next.saturating_add(random)) };
+        let written = Mutex::new((state, member.incarnation));
+        let file = StateFile { path, member, state, written, _lock: lock };
         file.write(state).with_context(|| format!("cannot write {}", file.path.display()))?;
         Ok(file)
     }
@@ -56,13 +70,41 @@ impl StateFile {
 
     /// Puts the promise on disk.
     pub(super) fn write(&self, state: NodeState) -> std::io::Result<()> {
+        self.change(|(kept, _)| *kept = state)
+    }
+
+    /// Has the next run exceed this incarnation, whatever the clock says.
+    pub(super) fn raise_past(&self, incarnation: Incarnation) -> std::io::Result<()> {
+        self.change(|(_, kept)| *kept = incarnation.max(*kept))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut (NodeState, Incarnation))) -> std::io::Result<()> {
+        let mut written = self.written.lock();
+        change(&mut written);
+        let (state, incarnation) = *written;
         let shard = state.shard.map_or_else(|| "-".to_owned(), |shard| shard.to_string());
         let text = format!(
             "id {}\nincarnation {}\nshard {shard}\nepoch {}\n",
-            self.member.node, self.member.incarnation.0, state.epoch
+            self.member.node, incarnation.0, state.epoch
         );
-        slotward_system::replace(&self.path, text.as_bytes())
+        match slotward_system::replace(&self.path, text.as_bytes()) {
+            Err(error) if is_full(&error) && self.path.exists() => self.overwrite(text),
+            replaced => replaced,
+        }
     }
+
+    /// Needs no new block, so a node with a full disk can still hand over and follow.
+    fn overwrite(&self, text: String) -> std::io::Result<()> {
+        let file = OpenOptions::new().write(true).open(&self.path)?;
+        let mut bytes = text.into_bytes();
+        bytes.resize(bytes.len().max(file.metadata()?.len() as usize), b'\n');
+        file.write_all_at(&bytes, 0)?;
+        file.sync_all()
+    }
+}
+
+fn is_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
 fn lock(path: &Path) -> anyhow::Result<File> {

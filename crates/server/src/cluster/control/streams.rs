@@ -10,6 +10,7 @@ use slotward_failover::{Entry, NodeEvent, Outcome, ToSentinel};
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::control::{
     GetHistoryRequest, GetStatusRequest, GetTopologyRequest, NodeMessage, ProposeRequest,
+    RebuildRequest,
 };
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_tls::{Connector, Tls};
@@ -28,6 +29,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Between two attempts: the first is within the fast path's reconnect wait.
 const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// A sentinel that refuses this run for so long hears another process: one that has ended is silent sooner.
+const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(15);
 const TOPOLOGY_BYTES_MAX: usize = 64 << 20;
 /// How long sentinels may take to decide.
 pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
@@ -118,8 +122,16 @@ impl Sentinel {
     pub(super) async fn keep_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
         let mut pause = RETRY.0;
         let mut said = false;
+        let mut refused_since = None;
         while !inbox.is_closed() {
-            match self.converse(member, &inbox).await {
+            let ended = self.converse(member, &inbox).await;
+            let is_refused =
+                ended.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
+            refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
+            if refused_since.is_some_and(|since| since.elapsed() > DUPLICATE_AFTER) {
+                drop(inbox.send(Input::Duplicate));
+            }
+            match ended {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
                     pause = RETRY.0;
@@ -241,14 +253,54 @@ impl Sentinel {
     }
 }
 
-/// What the first sentinel that answers knows, for operators.
-pub(super) async fn status(sentinels: &[Sentinel]) -> Option<String> {
+/// A sentinel's document for operators.
+pub(super) struct Status {
+    pub(super) json: String,
+    pub(super) version: u64,
+    /// Whether the sentinel hears a leader and a majority.
+    pub(super) has_quorum: bool,
+}
+
+/// The status from the first sentinel that has a quorum, or else from the one that knows most.
+pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
+    let mut newest: Option<Status> = None;
     for sentinel in sentinels {
-        if let Some(json) = sentinel.status(PATIENCE).await {
-            return Some(json);
+        let Some(json) = sentinel.status(PATIENCE).await else { continue };
+        let Ok(document) = serde_json::from_str::<serde_json::Value>(&json) else { continue };
+        let has_quorum = document["quorum"].as_bool().unwrap_or(!document["leader"].is_null());
+        let status =
+            Status { json, version: document["version"].as_u64().unwrap_or(0), has_quorum };
+        if has_quorum {
+            return Some(status);
         }
+        newest = newest.filter(|newest| newest.version >= status.version).or(Some(status));
     }
-    None
+    newest
+}
+
+/// Has the first sentinel that answers rebuild the group from this topology.
+///
+/// # Errors
+/// The reply's text.
+pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Result<(), String> {
+    for sentinel in sentinels {
+        // Only one may be asked, so one that hangs is passed over before.
+        if sentinel.status(PATIENCE).await.is_none() {
+            continue;
+        }
+        let mut client = ControlClient::new(sentinel.large.clone());
+        let asked = client.rebuild(RebuildRequest { topology: Some(topology.into()) });
+        return match tokio::time::timeout(REBUILD_TIMEOUT, asked).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Err(format!(
+                "ERR the sentinel {} is too old to rebuild its group: upgrade it",
+                sentinel.name
+            )),
+            Ok(Err(status)) => Err(format!("ERR the group was not rebuilt: {}", status.message())),
+            Err(_) => Err(format!("ERR the sentinel {} did not answer in time", sentinel.name)),
+        };
+    }
+    Err("NOQUORUM none of this node's sentinels answers: start them, with empty folders if theirs are lost".to_owned())
 }
 
 /// What happened, by the first sentinel that answers.

@@ -10,12 +10,15 @@ use slotward_resp::OwnedArgs;
 use slotward_types::Slot;
 
 use super::BREATH;
+use crate::durability::rollback;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::{cluster::control, platform::clock};
 
 /// Between two looks whether a lease is back.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);
+/// Between two attempts to write a rollback file.
+const ROLLBACK_RETRY: Duration = Duration::from_secs(5);
 /// Keys removed before others may have their slot.
 const KEYS_PER_LOCK: usize = 64;
 /// So many removals are a piece.
@@ -27,6 +30,22 @@ pub(super) async fn run(worker: Rc<Worker>) {
     let mut removals = 0;
     loop {
         moves.leave.notified().await;
+        let stranded = moves.strangers.lock().stranded.clone();
+        if !stranded.is_empty() {
+            match rollback::save_slots(&worker.node, &stranded).await {
+                Ok(()) => {
+                    let mut unserved = moves.strangers.lock();
+                    let saved = unserved.stranded.common(&stranded);
+                    unserved.stranded.remove(&saved);
+                    unserved.leaving.extend(&saved);
+                }
+                Err(error) => {
+                    tracing::error!("keys of slots that belong to other shards stay: {error:#}");
+                    tokio::time::sleep(ROLLBACK_RETRY).await;
+                    moves.leave.notify_one();
+                }
+            }
+        }
         let first = || moves.strangers.lock().leaving.slots().next();
         while let Some(slot) = first() {
             // It may come back meanwhile, and then what it holds is new.
@@ -45,6 +64,13 @@ pub(super) async fn run(worker: Rc<Worker>) {
         worker.node.replication.wake();
         control::publish_again(&worker.node);
     }
+}
+
+/// Those of these slots that hold keys and do not move key by key.
+pub(super) fn with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
+    let databases = (0..node.keyspace.databases()).map(DbIndex);
+    let used = databases.flat_map(|db| node.keyspace.used_slots(db));
+    used.filter(|slot| slots.contains(*slot) && !node.open_slots.is_open(*slot)).collect()
 }
 
 /// Removes whatever these slots hold, unless they are served here by now.

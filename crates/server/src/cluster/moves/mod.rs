@@ -10,6 +10,7 @@
 
 mod clear;
 mod copy;
+mod flush;
 mod reports;
 mod source;
 mod target;
@@ -24,7 +25,6 @@ use parking_lot::Mutex;
 use slotward_cluster::{Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_failover::{
     Entry, MoveConfig, MoveData, MoveEffect, MoveEvent, MoveMachine, MoveRecord, Piece, StageKey,
-    Stages,
 };
 use slotward_keyspace::{DbIndex, Keyspace, Locked};
 use slotward_replication::{StreamLimits, StreamParser, Unit, Units};
@@ -35,6 +35,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
+use crate::durability::rollback;
 use crate::execution::apply::{Applier, GROUP, Simple, Unapplied, slot_of_unit};
 use crate::execution::locking::{self, Gate};
 use crate::execution::worker::Worker;
@@ -76,6 +77,8 @@ struct Strangers {
     staged: BTreeMap<MoveId, SlotRanges>,
     /// What has left, and is being removed.
     leaving: SlotRanges,
+    /// What is to be removed once it is in a rollback file.
+    stranded: SlotRanges,
 }
 
 /// The node's part in slot moves, as the rest of it sees it.
@@ -89,6 +92,8 @@ pub(crate) struct Moves {
     steps_down: AtomicBool,
     /// How often databases were emptied.
     flushes: AtomicU64,
+    /// Up to which offset the last snapshot that a move has asked for holds the log, in this epoch.
+    saved: AtomicU64,
     /// What became of them.
     pub(crate) reports: Reports,
 }
@@ -131,6 +136,7 @@ impl Moves {
     pub(crate) fn closed(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
         let strangers = self.strangers.lock();
         let mut closed = strangers.leaving.clone();
+        closed.extend(&strangers.stranded);
         for (id, slots) in &strangers.staged {
             if shard.is_none_or(|shard| topology.moves.arrived_at(*id, shard).is_none()) {
                 closed.extend(slots);
@@ -143,6 +149,7 @@ impl Moves {
     pub(crate) fn hides(&self, slot: Slot) -> bool {
         let strangers = self.strangers.lock();
         strangers.leaving.contains(slot)
+            || strangers.stranded.contains(slot)
             || strangers.staged.values().any(|slots| slots.contains(slot))
     }
 
@@ -201,7 +208,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         attempts_max: 5,
     };
     let mut shell = Shell {
-        machine: MoveMachine::new(config, Stages::default()),
+        machine: MoveMachine::new(config),
         worker,
         node: node.clone(),
         me,
@@ -286,18 +293,30 @@ impl Shell {
             match &event {
                 MoveEvent::Topology(topology) => self.on_topology(topology),
                 MoveEvent::BecameMaster(_) => {
+                    self.forget_epoch();
                     self.node.moves.steps_down.store(false, Ordering::SeqCst);
                 }
+                MoveEvent::NotMaster => self.forget_epoch(),
                 _ => {}
             }
             let end = self.node.replication.offset();
-            let data = MoveData { end, held: self.node.in_sync.status(end).0 };
+            let (saved, synced) = flush::on_disk(&self.node, end);
+            let data = MoveData { end, held: self.node.in_sync.status(end).0, saved, synced };
             let mut effects = Vec::new();
             self.machine.step(clock::boot_now(), data, event, &mut effects);
             for effect in effects {
                 events.extend(self.perform(effect).await);
             }
         }
+    }
+
+    /// What was staged or leaving is of one epoch. Another master may since have brought the same slots here.
+    fn forget_epoch(&mut self) {
+        self.staged.clear();
+        self.torn.clear();
+        self.node.moves.saved.store(0, Ordering::Release);
+        *self.node.moves.strangers.lock() = Strangers::default();
+        control::publish_again(&self.node);
     }
 
     fn on_topology(&mut self, topology: &Arc<Topology>) {
@@ -335,6 +354,20 @@ impl Shell {
             }
             // It was told with the pause.
             MoveEffect::SendFinal { .. } => {}
+            MoveEffect::Flush { id, whole } => {
+                let node = Arc::clone(&self.node);
+                tokio::task::spawn_local(async move {
+                    let is_on_disk = flush::flush(&node, whole).await;
+                    if !is_on_disk {
+                        tracing::error!("slot move {id}: its copy cannot be written to disk");
+                    }
+                    node.moves.tell(if is_on_disk {
+                        MoveEvent::Tick
+                    } else {
+                        MoveEvent::StageFailed(id)
+                    });
+                });
+            }
             MoveEffect::RefuseStream { id, attempt } => {
                 self.answers.remove(&(id, attempt));
             }
@@ -367,19 +400,19 @@ impl Shell {
 
     async fn record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
         match record {
-            MoveRecord::Begin { key, slots, attempt: _ } => {
-                {
-                    let mut strangers = self.node.moves.strangers.lock();
-                    strangers.leaving.remove(&slots);
-                    strangers.staged.insert(key.id, slots.clone());
-                }
-                self.torn.remove(&key.id);
-                clear::clear(&self.worker, &slots).await;
-                self.staged.insert(key, slots);
+            MoveRecord::Begin { key, slots, attempt: _ } => return self.begin(key, slots).await,
+            MoveRecord::Discard { slots } => {
+                let stranded = clear::with_keys(&self.node, &slots);
+                self.node.moves.strangers.lock().stranded.extend(&stranded);
+                self.node.moves.leave.notify_one();
             }
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
+                if !self.staged.contains_key(&key) {
+                    return Some(MoveEvent::StageFailed(key.id));
+                }
                 if let Err(error) = self.execute(&commands).await {
+                    self.torn.insert(key.id);
                     tracing::error!("slot move {}: its copy cannot be kept: {error:#}", key.id);
                     return Some(MoveEvent::StageFailed(key.id));
                 }
@@ -399,6 +432,30 @@ impl Shell {
                 self.node.moves.leave.notify_one();
             }
         }
+        None
+    }
+
+    /// Empties the slots for a copy. Keys that no move has left there go to a rollback file first.
+    async fn begin(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
+        let mut stranded = clear::with_keys(&self.node, &slots);
+        stranded.remove(&stranded.common(&self.node.moves.strangers.lock().leaving));
+        if !stranded.is_empty()
+            && !self.staged.contains_key(&key)
+            && let Err(error) = rollback::save_slots(&self.node, &stranded).await
+        {
+            tracing::error!("slot move {}: the slots hold other keys here: {error:#}", key.id);
+            self.torn.insert(key.id);
+            return Some(MoveEvent::StageFailed(key.id));
+        }
+        {
+            let mut unserved = self.node.moves.strangers.lock();
+            unserved.leaving.remove(&slots);
+            unserved.stranded.remove(&slots);
+            unserved.staged.insert(key.id, slots.clone());
+        }
+        self.torn.remove(&key.id);
+        clear::clear(&self.worker, &slots).await;
+        self.staged.insert(key, slots);
         None
     }
 

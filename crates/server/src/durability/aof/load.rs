@@ -14,7 +14,7 @@ use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
 use slotward_persist::Disk;
 use slotward_persist::aof::{CommandFile, Journal, Part, begins_as_rdb};
-use slotward_rdb::StreamAux;
+
 use slotward_replication::StreamError;
 use slotward_resp::Args;
 use slotward_system::Folder;
@@ -22,7 +22,7 @@ use slotward_types::Epoch;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::position::{epoch_of, position_of};
+use super::position::{Tracker, epoch_of};
 use super::{Phase, folder, names, open_journal, rewrite, system_text};
 use crate::durability::load::Due;
 use crate::durability::loading::{self, CurrentLoad};
@@ -57,13 +57,15 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         ensure!(succeeded, "Fatal error: the AOF cannot be begun, see above");
         return Ok(());
     }
-    if let Some(stream) = load(node, &journal, &settings).await? {
+    let tracker = load(node, &journal, &settings).await?;
+    if let Some(stream) = tracker.position() {
         let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();
         node.replication.came_back(stream, !is_replica);
     }
     let new_id = random_id();
     let reader = node.barrier.run(|| node.replication.read_on(new_id).0).await;
-    let resumed = node.aof.ask(node, move |writer| writer.resume(journal, reader)).await?;
+    let resumed =
+        node.aof.ask(node, move |writer| writer.resume(journal, reader, tracker.counts())).await?;
     resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", system_text(&error)))
 }
 
@@ -145,11 +147,7 @@ pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
 }
 
 /// Loads the files of a log, in order. Gives where they end in the replication stream, if they say so.
-async fn load(
-    node: &Arc<Node>,
-    journal: &Journal,
-    settings: &Settings,
-) -> anyhow::Result<Option<StreamAux>> {
+async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyhow::Result<Tracker> {
     let begun = Instant::now();
     let disk = folder(settings);
     let mut files = Vec::new();
@@ -169,11 +167,11 @@ async fn load(
         bytes_before: 0,
         has_base: journal.manifest().base.is_some(),
     };
-    let mut position = None;
+    let mut position = Tracker::default();
     for (index, (part, len)) in files.iter().enumerate() {
         // Files behind the last command say nothing.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
-        position = loader.load(part, index == 0, is_last).await?;
+        position = position.then(loader.load(part, index == 0, is_last).await?);
         loader.bytes_before += len;
     }
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
@@ -197,12 +195,7 @@ struct Loader<'n> {
 }
 
 impl Loader<'_> {
-    async fn load(
-        &self,
-        part: &Part,
-        is_first: bool,
-        is_last: bool,
-    ) -> anyhow::Result<Option<StreamAux>> {
+    async fn load(&self, part: &Part, is_first: bool, is_last: bool) -> anyhow::Result<Tracker> {
         let begun = Instant::now();
         let name = &part.name;
         let mut source = self.disk.open(name)?;
@@ -250,7 +243,7 @@ impl Loader<'_> {
         let kind = if is_first && self.has_base { "base" } else { "incr" };
         let seconds = begun.elapsed().as_secs_f64();
         tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
-        Ok(end.position.filter(|_| end.torn_at.or(end.damaged_at).is_none()))
+        Ok(end.position)
     }
 
     /// The end of a file is not whole: a crash, or a full disk.
@@ -312,8 +305,8 @@ struct End {
     damaged_at: Option<u64>,
     /// Where it is to be cut, if it is not whole.
     torn_at: Option<u64>,
-    /// Where it ended in the replication stream, if that is the last thing it says.
-    position: Option<StreamAux>,
+    /// Where its last whole command ends in the replication stream.
+    position: Tracker,
     /// The newest epoch of a managed shard in it.
     history: Option<(ShardId, Epoch)>,
 }
@@ -335,7 +328,7 @@ async fn replay(
     now: &CurrentLoad,
     bytes_before: u64,
 ) -> anyhow::Result<End> {
-    let (mut position, mut history) = (None, None);
+    let (mut position, mut history) = (Tracker::default(), None);
     let mut parallel = ParallelApplier::new(&worker);
     while file.read_on()? {
         let mut applier = Applier::new(&worker);
@@ -352,7 +345,7 @@ async fn replay(
                 Err(error) => bail!("{}", damage.explain(name, &error, at.0)),
             };
             let Some(unit) = unit else { break };
-            position = position_of(unit.bytes());
+            position.on_unit(&unit);
             history = epoch_of(unit.bytes()).or(history);
             let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                 unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();

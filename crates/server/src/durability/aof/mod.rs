@@ -16,6 +16,7 @@ mod load;
 mod position;
 mod release;
 mod rewrite;
+mod tail;
 mod writer;
 
 use std::path::Path;
@@ -40,6 +41,7 @@ pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
 pub(crate) use info::fields;
 pub(crate) use load::start;
 pub(crate) use rewrite::tick;
+pub(crate) use tail::read_tail;
 use writer::Writer;
 
 /// Replies wait once the file is this far behind the log in memory.
@@ -233,6 +235,18 @@ impl Desk {
         let (thread, waker) = writer::start(node);
         Desk { orders: Mutex::default(), thread: Mutex::new(thread), waker }
     }
+}
+
+/// Puts the log on disk up to its present end. False if there is no complete log, or the disk fails.
+pub(crate) async fn flush(node: &Arc<Node>) -> bool {
+    let at = node.replication.offset();
+    node.aof.phase() == Phase::On
+        && node.aof.ask(node, move |writer| writer.flush(at)).await.unwrap_or(false)
+}
+
+/// The shard and epoch of the data, while sentinels manage the node. Only then the files say where they stand.
+fn managed_history(node: &Node) -> Option<(slotward_cluster::ShardId, slotward_types::Epoch)> {
+    node.replication.history().filter(|_| node.role.load().is_managed())
 }
 
 /// Where the files are.

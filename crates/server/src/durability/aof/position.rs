@@ -4,15 +4,82 @@
 //! #AT:<history>:<offset>:<database, or nothing>     where it ends in the replication stream: its last line,
 //!                                                   if the node ended in order
 //! #EPOCH:<shard>:<epoch>                            in a managed shard: what follows is of this epoch
+//! #POS:<history>:<offset>                           in a managed shard: the commands that follow are the stream's
+//!                                                   bytes from there on, up to the next #POS, #EPOCH or #AT
 //! ```
+//!
+//! The file leaves out signals such as `PING`, so a `#POS` follows each gap. With these lines a node knows its position
+//! after a crash, wherever the file ends. Version 0.2 passes over them; it writes `#EPOCH` before its own first command.
 
 use slotward_cluster::ShardId;
 use slotward_rdb::StreamAux;
-use slotward_replication::StreamPoint;
-use slotward_types::{Epoch, ReplOffset};
+use slotward_replication::{StreamPoint, Unit};
+use slotward_types::{Epoch, ReplId, ReplOffset};
 
 const PREFIX: &str = "#AT:";
 const EPOCH: &str = "#EPOCH:";
+
+const MARK: &str = "#POS:";
+/// Says that the position of what follows is not known.
+pub(super) const NO_MARK: &str = "#POS:\r\n";
+
+/// The line that says where in the stream the next command begins.
+pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
+    format!("{MARK}{id}:{offset}\r\n")
+}
+
+/// Follows the position in the stream while a file is read.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Tracker {
+    position: Option<StreamAux>,
+    /// Whether commands advance it.
+    counts: bool,
+}
+
+impl Tracker {
+    /// Takes the next unit of the file.
+    pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
+        let bytes = unit.bytes();
+        if let Some(mark) = bytes.strip_prefix(MARK.as_bytes()) {
+            let parsed = || {
+                let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
+                Some(StreamAux {
+                    id: id.parse().ok()?,
+                    offset: ReplOffset(offset.parse().ok()?),
+                    db: Some(unit.db),
+                })
+            };
+            self.position = parsed();
+            self.counts = self.position.is_some();
+        } else if !self.counts
+            || bytes.starts_with(PREFIX.as_bytes())
+            || bytes.starts_with(EPOCH.as_bytes())
+        {
+            *self = Tracker { position: position_of(bytes), counts: false };
+        } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
+            position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);
+            position.db = Some(unit.db);
+        }
+    }
+
+    /// Where what was read ends in the stream, if the file says so.
+    pub(super) fn position(&self) -> Option<StreamAux> {
+        self.position
+    }
+
+    /// Whether a command appended to the file would be counted.
+    pub(super) fn counts(&self) -> bool {
+        self.counts
+    }
+
+    /// The same after the next file. One that a failed rewrite has left holds only its head, which is older than the
+    /// end of the file before it.
+    pub(super) fn then(self, next: Tracker) -> Tracker {
+        let is_older =
+            self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
+        if is_older && self.counts { self } else { next }
+    }
+}
 
 /// The line for this point.
 pub(super) fn line_of(point: &StreamPoint) -> String {
@@ -21,7 +88,7 @@ pub(super) fn line_of(point: &StreamPoint) -> String {
 }
 
 /// The point that a line tells, if it is one.
-pub(super) fn position_of(line: &[u8]) -> Option<StreamAux> {
+fn position_of(line: &[u8]) -> Option<StreamAux> {
     let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(PREFIX)?.trim_end().split(':');
     let id = fields.next()?.parse().ok()?;
     let offset = ReplOffset(fields.next()?.parse().ok()?);

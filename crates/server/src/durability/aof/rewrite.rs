@@ -276,18 +276,20 @@ fn switch(
     new_id: slotward_types::ReplId,
     tell: oneshot::Sender<anyhow::Result<Option<u64>>>,
 ) {
+    let history = super::managed_history(node);
     // If nobody waits for the answer any more, the snapshot has failed, which is said elsewhere.
     match kind {
         Kind::Continue => {
             let point = node.replication.mark_end();
             node.aof.order(node, move |writer| {
-                let _unwanted = tell.send(writer.begin_increment(&point).map(Some));
+                let _unwanted = tell.send(writer.begin_increment(&point, history).map(Some));
             });
         }
         Kind::Anew => {
             let (reader, point) = node.replication.read_on(new_id);
             node.aof.order(node, move |writer| {
-                let _unwanted = tell.send(writer.begin_anew(reader, &point).map(|()| None));
+                let _unwanted =
+                    tell.send(writer.begin_anew(reader, &point, history).map(|()| None));
             });
         }
         Kind::BaseOnly => _ = tell.send(Ok(None)),

@@ -12,11 +12,11 @@ use slotward_config::Settings;
 use slotward_persist::aof::{Journal, Part, SyncPolicy};
 use slotward_replication::{LogReader, StreamPoint};
 use slotward_resp::encode_command;
-use slotward_types::{Epoch, Millis, ReplOffset, UnixMillis};
+use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
-use super::position::{epoch_line, line_of};
-use super::{ALL, LAG_BYTES_MAX, Phase, open_journal, system_text};
+use super::position::{NO_MARK, epoch_line, line_of, mark_line};
+use super::{ALL, LAG_BYTES_MAX, Phase, managed_history, open_journal, system_text};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::threads::keep_to;
@@ -47,6 +47,9 @@ pub(super) struct Writer {
     group_commit: GroupCommit,
     /// The epoch that was last written.
     history: Option<(ShardId, Epoch)>,
+    /// Whether a reader of the file counts its commands, and the position that it has at its end if that is current.
+    counts: bool,
+    marked: Option<(ReplId, ReplOffset)>,
     stamps: Stamps,
     complained_at: Option<Millis>,
     waker: Waker,
@@ -100,6 +103,8 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             has_unsynced: false,
             group_commit: GroupCommit::default(),
             history: None,
+            counts: false,
+            marked: None,
             stamps: Stamps::default(),
             complained_at: None,
             waker,
@@ -121,10 +126,13 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
 }
 
 /// Selects the database that the log is in: the commands of a replica's master do not.
-fn head(point: &StreamPoint) -> Vec<u8> {
+fn head(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
     let mut head = Vec::new();
     if let Some(db) = point.db {
         encode_command(&mut head, [&b"SELECT"[..], db.to_string().as_bytes()]);
+    }
+    if let Some(history) = history {
+        head.extend(epoch_line(history).bytes().chain(mark_line(point.id, point.offset).bytes()));
     }
     head
 }
@@ -196,10 +204,15 @@ impl Writer {
         if settings.aof_timestamp_enabled && room > 0 {
             self.pending.extend_from_slice(self.stamps.line(now).as_bytes());
         }
-        let history = self.node.replication.history();
-        if room > 0 && history != self.history {
-            self.history = history;
+        // Before the bytes: if the data set is replaced in between, reading fails.
+        let (history, (id, _)) = (managed_history(&self.node), self.node.replication.data_plane());
+        let is_new_epoch = room > 0 && history != self.history;
+        if is_new_epoch {
+            (self.history, self.marked) = (history, None);
             self.pending.extend(history.map(epoch_line).unwrap_or_default().bytes());
+        }
+        if room > 0 && history.is_none() && std::mem::take(&mut self.counts) {
+            self.pending.extend(NO_MARK.bytes());
         }
         let start = self.pending.len();
         if reader.read(room, &mut self.pending).is_err() {
@@ -210,18 +223,41 @@ impl Writer {
         }
         self.stamps.looked_at = settings.aof_timestamp_enabled.then_some(now);
         self.pending_end = reader.position();
-        self.drop_signals(start, from);
+        let id = Some(id).filter(|_| history.is_some() && room > 0);
+        self.drop_signals(start, from, id);
+        if let Some(id) = id {
+            self.mark(start, (id, from), is_new_epoch);
+        }
         room > 0
     }
 
-    /// Takes out what says nothing about data.
-    fn drop_signals(&mut self, start: usize, from: ReplOffset) {
+    /// Takes out what says nothing about data. With an `id`, what follows a gap gets its position.
+    fn drop_signals(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
         self.signals.clear();
         self.node.replication.signals(from, self.pending_end, &mut self.signals);
         for (first, end) in self.signals.iter().rev() {
             let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
-            self.pending.drain(index(first)..index(end));
+            let mark = id.filter(|_| *end < self.pending_end).map(|id| mark_line(id, *end));
+            self.pending.splice(index(first)..index(end), mark.unwrap_or_default().into_bytes());
         }
+    }
+
+    /// Says where the bytes from `start` on begin in the stream, unless the file's reader knows. Signals alone write
+    /// nothing, so the file of an idle node does not grow.
+    fn mark(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
+        let begins_with_data = self.signals.first().is_none_or(|(first, _)| *first > from.1);
+        if self.marked != Some(from) && (begins_with_data || is_new_epoch) {
+            self.pending.splice(start..start, mark_line(from.0, from.1).into_bytes());
+        }
+        let ends_with_data = self.signals.last().is_none_or(|(_, end)| *end < self.pending_end);
+        self.marked = ends_with_data.then_some((from.0, self.pending_end));
+        self.counts = true;
+    }
+
+    /// A file has begun with the [`head`] for these.
+    fn on_head(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
+        (self.history, self.counts) = (history, history.is_some());
+        self.marked = history.map(|_| (point.id, point.offset));
     }
 
     fn is_provisional(&self) -> bool {
@@ -391,7 +427,13 @@ impl Writer {
     }
 
     /// Goes on with the log that was loaded.
-    pub(super) fn resume(&mut self, mut journal: Journal, reader: LogReader) -> io::Result<()> {
+    pub(super) fn resume(
+        &mut self,
+        mut journal: Journal,
+        reader: LogReader,
+        counts: bool,
+    ) -> io::Result<()> {
+        self.counts = counts;
         journal.resume()?;
         self.journal = Some(journal);
         self.follow(reader);
@@ -424,8 +466,10 @@ impl Writer {
         &mut self,
         reader: LogReader,
         point: &StreamPoint,
+        history: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<()> {
-        self.journal()?.begin_anew(&head(point))?;
+        self.journal()?.begin_anew(&head(point, history))?;
+        self.on_head(point, history);
         self.follow(reader);
         self.node.aof.set_phase(Phase::Starting);
         self.count_bytes();
@@ -433,13 +477,18 @@ impl Writer {
     }
 
     /// Ends the increment where a snapshot has just begun, and begins the next. Gives its number.
-    pub(super) fn begin_increment(&mut self, point: &StreamPoint) -> anyhow::Result<u64> {
+    pub(super) fn begin_increment(
+        &mut self,
+        point: &StreamPoint,
+        history: Option<(ShardId, Epoch)>,
+    ) -> anyhow::Result<u64> {
         let is_there = self.write_all_to(point.offset);
         anyhow::ensure!(is_there, "the AOF cannot be written");
         let journal = self.journal.as_mut().expect("who reads the log has a file for it");
         let bytes_before = journal.increment_bytes();
-        match journal.begin_increment(&head(point)) {
+        match journal.begin_increment(&head(point, history)) {
             Ok(number) => {
+                self.on_head(point, history);
                 self.node.aof.numbers.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
                 self.stamps.last = 0;
                 self.on_synced();

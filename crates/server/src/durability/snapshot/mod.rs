@@ -19,14 +19,16 @@ use slotward_config::Settings;
 use slotward_keyspace::{DbIndex, EntryRef, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 use slotward_rdb::{Dialect, Form, LargeEntry, Preamble, Section, StreamAux, Writer};
 use slotward_replication::StreamPoint;
-use slotward_types::Epoch;
+use slotward_types::{Epoch, Slot, slot_of};
 
 use crate::node::Node;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::Courtesy;
 pub(crate) use crate::services::pressure::Pressure;
-pub(crate) use save::{SaveError, Saving, Target, begin_save, remove_remains};
+pub(crate) use save::{
+    SaveError, Saving, Target, begin_save, begin_save_of, remove_remains, temporary_name,
+};
 
 /// How much is encoded before it is handed on.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -79,6 +81,8 @@ pub(crate) struct Prepared {
     preamble: Preamble,
     form: Form,
     progress: Arc<Progress>,
+    /// The slots that it holds, ascending; all if none.
+    slots: Option<Arc<[Slot]>>,
 }
 
 impl Prepared {
@@ -90,7 +94,7 @@ impl Prepared {
             redis_version: crate::REDIS_VERSION.to_owned(),
             created_at: clock::unix_now(),
             memory_bytes: node.keyspace.memory_used(),
-            more: node.replication.history().map(history_aux).into_iter().collect(),
+
             ..Preamble::default()
         };
         let form = Form {
@@ -100,7 +104,7 @@ impl Prepared {
             ..Form::default()
         };
         let participant = node.barrier.participant();
-        Prepared { node: node.clone(), participant, preamble, form, progress }
+        Prepared { node: node.clone(), participant, preamble, form, progress, slots: None }
     }
 
     /// Has hashes with fields that end written in the form of whoever reads them.
@@ -129,6 +133,7 @@ impl Prepared {
         let keyspace = self.node.keyspace;
         self.preamble.stream =
             point.map(|point| StreamAux { id: point.id, offset: point.offset, db: point.db });
+        self.preamble.more = self.node.replication.history().map(history_aux).into_iter().collect();
         self.form.field_ttls = keyspace.has_ending_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;
@@ -139,6 +144,7 @@ impl Prepared {
         self.node.search.save(&mut writer);
         let sink = Arc::new(Sink {
             pressure: self.node.pressure.clone(),
+            slots: self.slots,
             writer: Mutex::new(writer),
             walked: Mutex::new(Section::new(self.form)),
             ahead: std::array::from_fn(|_| Mutex::new(section())),
@@ -183,6 +189,8 @@ struct Sink {
     progress: Arc<Progress>,
     /// Hears how much waits in `ahead`.
     pressure: Arc<Pressure>,
+    /// Keys of other slots are left out.
+    slots: Option<Arc<[Slot]>>,
 }
 
 impl SnapshotSink for Sink {
@@ -221,8 +229,15 @@ impl Drop for Sink {
 }
 
 impl Sink {
-    /// Freezes a value that takes long to write; false if it does not.
+    /// Whether an entry is not to be written now: it is left out, or takes long and is frozen for later.
     fn put_off(&self, db: DbIndex, entry: &EntryRef<'_>) -> bool {
+        if self
+            .slots
+            .as_ref()
+            .is_some_and(|slots| slots.binary_search(&slot_of(entry.key)).is_err())
+        {
+            return true;
+        }
         let Some(value) = entry.value.freeze_if_large() else { return false };
         let (key, expires_at) = (entry.key.to_vec(), entry.expires_at);
         self.large.lock().push(LargeEntry { db, key, value, expires_at });
@@ -267,7 +282,9 @@ impl Snapshot {
         self,
         mut hand_on: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let (mut cursor, mut courtesy) = (WalkCursor::default(), Courtesy::new());
+        let mut cursor =
+            self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
+        let mut courtesy = Courtesy::new();
         let mut bytes = 0;
         let mut hand_on = |chunk: Vec<u8>| {
             bytes += chunk.len() as u64;
@@ -302,6 +319,7 @@ impl Snapshot {
         self.node.keyspace.end_snapshot(self.id);
         self.sink.end_ahead();
         self.hand_on_chunks(&mut courtesy, &mut hand_on)?;
+        self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last = self.sink.writer.lock().finish();
         hand_on(last)?;
         Ok(bytes)

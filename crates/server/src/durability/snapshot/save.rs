@@ -75,7 +75,18 @@ pub(crate) async fn begin_save<T>(
     target: Target,
     at_start: impl FnOnce() -> T,
 ) -> Result<Saving<T>, SaveError> {
-    let mut prepared = Prepared::new(node, target.progress.clone());
+    begin_save_of(node, target, None, at_start).await
+}
+
+/// The same for the keys of some slots (ascending), or of all.
+pub(crate) async fn begin_save_of<T>(
+    node: &Arc<Node>,
+    target: Target,
+    slots: Option<Arc<[slotward_types::Slot]>>,
+    at_start: impl FnOnce() -> T,
+) -> Result<Saving<T>, SaveError> {
+    let is_partial = slots.is_some();
+    let mut prepared = Prepared { slots, ..Prepared::new(node, target.progress.clone()) };
     if target.is_log_base {
         prepared.set_log_base();
     }
@@ -83,7 +94,8 @@ pub(crate) async fn begin_save<T>(
         .barrier
         .run(|| {
             // Who loads a log's base goes on with that log, not with a master's.
-            let point = if target.is_log_base { None } else { node.replication.point() };
+            let point =
+                if target.is_log_base || is_partial { None } else { node.replication.point() };
             (prepared.begin(point), at_start())
         })
         .await;
@@ -115,7 +127,8 @@ fn temporary_prefix(port: u16) -> String {
     format!("temp-{port}-")
 }
 
-fn temporary_name(port: u16) -> String {
+/// A name for a file on its way, which [`remove_remains`] knows.
+pub(crate) fn temporary_name(port: u16) -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("{}{}.rdb", temporary_prefix(port), COUNT.fetch_add(1, Ordering::Relaxed))
 }

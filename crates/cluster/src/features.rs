@@ -1,0 +1,60 @@
+//! Version negotiation: what a process supports beyond version 0.2.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of features. Sentinels announce theirs to each other, and the leader appends an entry that needs a feature
+/// only when every member supports it: an older sentinel stops at an entry that it cannot decode.
+///
+/// The bits are part of the protocol. Unknown ones are kept and ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Features(pub u64);
+
+impl Features {
+    /// Version 0.2 and older.
+    pub const NONE: Features = Features(0);
+    /// Promotion of a replica outside the in-sync set.
+    pub const FORCED_PROMOTION: Features = Features(1);
+    /// Changes of users, settings, functions and indexes as deltas.
+    pub const COMMON_DELTAS: Features = Features(1 << 1);
+    /// `MIGRATING` and `IMPORTING` as part of the topology.
+    pub const OPEN_SLOTS: Features = Features(1 << 2);
+    /// What this version supports.
+    pub const ALL: Features = Features(0b111);
+
+    const NAMES: [(Features, &str); 3] = [
+        (Features::FORCED_PROMOTION, "forced-promotion"),
+        (Features::COMMON_DELTAS, "common-deltas"),
+        (Features::OPEN_SLOTS, "open-slots"),
+    ];
+
+    /// Whether every feature of `other` is in this set.
+    pub fn includes(self, other: Features) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// The features in both sets.
+    #[must_use]
+    pub fn intersection(self, other: Features) -> Features {
+        Features(self.0 & other.0)
+    }
+
+    /// The features in either set.
+    #[must_use]
+    pub fn union(self, other: Features) -> Features {
+        Features(self.0 | other.0)
+    }
+
+    /// The names of those that this version knows.
+    pub fn names(self) -> Vec<&'static str> {
+        let known = Features::NAMES.iter().filter(|(feature, _)| self.includes(*feature));
+        known.map(|(_, name)| *name).collect()
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names().join(", "))
+    }
+}

@@ -1,0 +1,50 @@
+//! Whether a topology can have followed another one.
+//!
+//! Versions do not tell: a sentinel group that was restored from old folders, or formed anew, uses the same numbers
+//! for other content. Counters that only rise do.
+
+use crate::topology::{CommonKind, Topology};
+
+/// A rebuilt sentinel group starts its versions and Raft terms at the next multiple of this.
+pub const GENERATION_STEP: u64 = 1_000_000_000;
+
+impl Topology {
+    /// How often the sentinel group was rebuilt.
+    pub fn generation(&self) -> u64 {
+        self.version / GENERATION_STEP
+    }
+
+    /// Whether this topology lacks a change that `known` has. A rebuilt group supersedes all that came before it.
+    pub fn is_behind(&self, known: &Topology) -> bool {
+        if self.generation() != known.generation() {
+            return self.generation() < known.generation();
+        }
+        let has_older_shard = known.shards.values().any(|known| {
+            self.shards.get(&known.id).is_some_and(|shard| {
+                shard.epoch < known.epoch || shard.in_sync.version < known.in_sync.version
+            })
+        });
+        let is_older = |kind| self.common(kind).version < known.common(kind).version;
+        has_older_shard
+            || self.shards_ever < known.shards_ever
+            || self.moves.ever < known.moves.ever
+            || CommonKind::ALL.into_iter().any(is_older)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_higher_version_does_not_hide_a_missing_move() {
+        let mut known = Topology { version: 10, ..Topology::default() };
+        known.moves.ever = 1;
+        let restored = Topology { version: 12, ..Topology::default() };
+        assert!(restored.is_behind(&known));
+        assert!(!known.is_behind(&known));
+        let rebuilt = Topology { version: GENERATION_STEP, ..Topology::default() };
+        assert!(!rebuilt.is_behind(&known));
+        assert!(known.is_behind(&rebuilt));
+    }
+}

@@ -1,0 +1,77 @@
+//! The heartbeats that a node sends to its sentinels and, as a master, to its replicas.
+
+use slotward_cluster::Features;
+use slotward_types::{Epoch, Millis};
+
+use super::{Acting, NodeMachine};
+use crate::message::{Heartbeat, History, LeasePing, LinkState, ToSentinel};
+use crate::node::{DataPlane, NodeEffect};
+
+/// How many heartbeats are remembered for their acknowledgements.
+const SENT_MAX: usize = 256;
+
+impl NodeMachine {
+    /// A heartbeat goes out as soon as a new master has executed a write: so the sentinels know the moment.
+    pub(super) fn notice_first_write(&mut self, now: Millis, data: DataPlane) {
+        if self
+            .first_write
+            .take_if(|first| data.written > first.written || now >= first.until)
+            .is_some()
+        {
+            self.beat_now = true;
+        }
+    }
+
+    pub(super) fn beat(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
+        if now < self.beat_at && !self.beat_now {
+            return;
+        }
+        self.beat_now = false;
+        self.beat_at = now + self.timing.heartbeat;
+        if let Acting::Master(master) = &self.acting {
+            effects.push(NodeEffect::PingReplicas(LeasePing {
+                from: self.member(),
+                epoch: master.epoch,
+                sent: now,
+                lease: self.timing.lease,
+            }));
+        }
+        if self.sentinels.is_empty() {
+            return;
+        }
+        self.seq += 1;
+        self.sent.push_back((self.seq, self.epoch(), now));
+        if self.sent.len() > SENT_MAX {
+            self.sent.pop_front();
+        }
+        effects.push(NodeEffect::Broadcast(ToSentinel::Heartbeat(self.heartbeat(now, data))));
+    }
+
+    fn heartbeat(&self, now: Millis, data: DataPlane) -> Heartbeat {
+        let link = match (&self.acting, &self.loss) {
+            (Acting::Replica { link, .. }, _) => *link,
+            (Acting::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
+            _ => LinkState::None,
+        };
+        let shard = self.shard().map(|shard| shard.id);
+        Heartbeat {
+            from: self.member(),
+            seq: self.seq,
+            shard,
+            epoch: self.epoch(),
+            promised: if self.durable.shard == shard { self.durable.epoch } else { Epoch(0) },
+            role: self.role(),
+            repl_id: data.repl_id,
+            history: History { epoch: self.history_epoch, offset: data.offset },
+            written: data.written,
+            link,
+            lease: self.timing.lease,
+            serving: self.announced.is_some(),
+            features: Features::ALL,
+            stale_failover: data.stale_failover,
+            rollback_files: data.rollback_files,
+            ahead: self.is_ahead(now),
+            topology: self.topology.as_ref().map_or(0, |topology| topology.version),
+        }
+    }
+}

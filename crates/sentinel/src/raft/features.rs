@@ -1,0 +1,126 @@
+//! Version negotiation: which features all members of the group support.
+//!
+//! Members announce their features in every greeting. For a member that has not been heard since this process started,
+//! what the whole group last supported counts. That is kept in a file and not in the log, which stays readable for older
+//! versions until a feature is used.
+//!
+//! **Invariant:** the leader appends no entry that a member is known to be unable to decode.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::MutexGuard;
+
+use slotward_cluster::Features;
+use slotward_failover::{Entry, Rejected};
+use slotward_proto::raft::{HelloReply, Sentinel};
+
+use super::group::{Group, raft_id};
+use super::{Member, RaftId};
+use crate::disk;
+
+const FILE: &str = "features";
+
+/// What the members have announced.
+#[derive(Debug, Default)]
+pub(super) struct Announced {
+    by_member: BTreeMap<RaftId, Features>,
+    /// What all members supported when that was last known.
+    by_group: Features,
+    on_disk: Features,
+}
+
+impl Announced {
+    /// Reads what an earlier run knew. Without a readable file nothing is known.
+    pub(super) fn read(dir: &Path) -> Announced {
+        let text =
+            disk::read(dir, FILE).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok());
+        let kept = Features(text.and_then(|text| text.trim().parse().ok()).unwrap_or(0));
+        Announced { by_member: BTreeMap::new(), by_group: kept, on_disk: kept }
+    }
+
+    fn of(&self, member: RaftId) -> Features {
+        self.by_member.get(&member).copied().unwrap_or(self.by_group)
+    }
+}
+
+impl Group {
+    fn announced(&self) -> MutexGuard<'_, Announced> {
+        self.inner.announced.lock().expect("no holder of this lock panics")
+    }
+
+    /// This sentinel as it describes itself to others.
+    pub(crate) fn introduction(&self) -> Sentinel {
+        Sentinel { features: Features::ALL.0, ..self.me().into() }
+    }
+
+    /// Records what another sentinel says of itself.
+    pub(super) fn note_features(&self, sentinel: &Sentinel) {
+        if let Ok(member) = Member::try_from(sentinel.clone()) {
+            self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
+        }
+    }
+
+    /// Records what the reply to a greeting says of versions.
+    pub(crate) fn note_reply(&self, reply: &HelloReply) {
+        let Some(sentinel) = &reply.sentinel else { return };
+        self.note_features(sentinel);
+        if self.name().is_some_and(|name| name.to_string() == reply.group) {
+            self.note_term(reply.term);
+            if reply.leader_id == sentinel.id {
+                self.announced().by_group = Features(reply.group_features);
+            }
+        }
+    }
+
+    /// What all members support.
+    pub(crate) fn features(&self) -> Features {
+        let (status, announced) = (self.inner.status.borrow(), self.announced());
+        if status.members.is_empty() {
+            return Features::NONE;
+        }
+        let others = status.members.keys().filter(|id| **id != self.raft_id());
+        others.map(|id| announced.of(*id)).fold(Features::ALL, Features::intersection)
+    }
+
+    /// The entry in the form that the log gets.
+    ///
+    /// # Errors
+    /// When a member could not decode it.
+    pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
+        let (features, needs) = (self.features(), entry.needs());
+        if !features.includes(needs) {
+            let (members, announced) = (self.status().members, self.announced());
+            let lacks = |id: RaftId| id != self.raft_id() && !announced.of(id).includes(needs);
+            let old = members.into_iter().filter(|(id, _)| lacks(*id));
+            let old = old.map(|(_, member)| member.resp).collect::<Vec<_>>().join(", ");
+            return Err(Rejected::Refused(format!(
+                "this needs the feature {needs}: upgrade the sentinels {old} first"
+            )));
+        }
+        let may_patch = features.includes(Features::COMMON_DELTAS);
+        let delta = may_patch.then(|| entry.as_delta(&self.inner.machine.topology())).flatten();
+        Ok(delta.unwrap_or(entry))
+    }
+
+    /// Keeps what the group supports for the next run, and forgets sentinels that are no members.
+    pub(super) async fn store_features(&self) {
+        let (features, members) = (self.features(), self.status().members);
+        {
+            let known: Vec<RaftId> = self.acquaintances().iter().map(raft_id).collect();
+            let mut announced = self.announced();
+            announced.by_member.retain(|id, _| members.contains_key(id) || known.contains(id));
+            if members.is_empty() {
+                return;
+            }
+            announced.by_group = features;
+            if announced.on_disk == features {
+                return;
+            }
+        }
+        let dir = self.inner.dir.clone();
+        let write = move || disk::replace(&dir, FILE, format!("{}\n", features.0).as_bytes());
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(write).await {
+            self.announced().on_disk = features;
+        }
+    }
+}

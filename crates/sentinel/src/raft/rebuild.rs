@@ -1,0 +1,96 @@
+//! Rebuilding a group that has lost its majority or its log, from the topology that the nodes keep.
+//!
+//! One sentinel installs a snapshot with that topology, in which it is the only voter. Its term and index are the next
+//! multiple of [`GENERATION_STEP`], so it supersedes every log of the group. The others join as after a lost disk.
+//!
+//! **Invariant:** a member of an older generation never learns the new term through its own requests. With it, members
+//! that come back could elect a leader under the old membership.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::alias::{StoredMembershipOf, VoteOf};
+use openraft::vote::RaftLeaderId;
+use openraft::{LogId, Membership, Snapshot, SnapshotMeta, Vote};
+use slotward_cluster::{GENERATION_STEP, Topology};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::formation::GroupId;
+use super::group::{Group, raft_id};
+use super::{RaftId, TypeConfig, stored};
+
+/// The leader that the snapshot seems to come from. No sentinel has this number.
+const NO_LEADER: RaftId = 0;
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+impl Group {
+    /// Starts a new generation of the group with this topology, or with this sentinel's own if that is newer.
+    ///
+    /// # Errors
+    /// When the disk fails, or this sentinel is not elected afterwards.
+    pub(crate) async fn rebuild(&self, from_nodes: Topology) -> Result<(), Status> {
+        let replies = self.greet_everybody().await;
+        let theirs = replies.values().find_map(|(_, reply)| GroupId::parse(&reply.group));
+        let fresh = GroupId(u128::from_le_bytes(slotward_system::random_bytes()?));
+        let name = self.name().or(theirs).unwrap_or(fresh);
+        self.belong(name).await?;
+
+        let own = self.inner.machine.topology();
+        let is_newer = own.version > from_nodes.version && !own.is_behind(&from_nodes);
+        let mut topology = if is_newer { Topology::clone(&own) } else { from_nodes };
+        let terms = replies.values().map(|(_, reply)| reply.term);
+        let highest = terms.chain([self.status().term, own.version, topology.version]).max();
+        let start = (highest.unwrap_or(0) / GENERATION_STEP + 1) * GENERATION_STEP;
+        topology.version = start;
+
+        let is_ours = |group: &str| GroupId::parse(group).is_none_or(|group| group == name);
+        let others = replies.into_values().filter(|(_, reply)| is_ours(&reply.group));
+        let members = others.map(|(member, _)| member).chain([self.me().clone()]);
+        let members: std::collections::BTreeMap<_, _> =
+            members.map(|member| (raft_id(&member), member)).collect();
+        let membership =
+            Membership::new(vec![[self.raft_id()].into()], members).map_err(internal)?;
+
+        let vote: VoteOf<TypeConfig> = Vote::new_committed(start, NO_LEADER);
+        let last_log_id = Some(LogId::new(vote.leader_id().to_committed(), start));
+        let last_membership = StoredMembershipOf::<TypeConfig>::new(last_log_id, membership);
+        let snapshot = Snapshot {
+            meta: SnapshotMeta { last_log_id, last_membership },
+            snapshot: stored::encode(&topology, &self.history())?,
+        };
+        tracing::warn!(
+            generation = topology.generation(),
+            "rebuilds the group from the topology of the nodes"
+        );
+        self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal)?;
+        let mut status = self.watch();
+        let elected = status.wait_for(|status| status.leading && status.term > start);
+        let is_elected = timeout(ELECTION_TIMEOUT, elected).await.is_ok_and(|seen| seen.is_ok());
+        if is_elected { Ok(()) } else { Err(internal("the rebuilt group has elected no leader")) }
+    }
+
+    /// Records the term of another member.
+    pub(super) fn note_term(&self, term: u64) {
+        self.inner.newest_term.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Whether a member in this term belongs to an older generation than another that was heard.
+    pub(super) fn is_superseded(&self, term: u64) -> bool {
+        let own = self.inner.status.borrow().term;
+        term / GENERATION_STEP
+            < self.inner.newest_term.load(Ordering::Relaxed).max(own) / GENERATION_STEP
+    }
+
+    /// Refuses a request of an older generation.
+    pub(super) fn check_generation(&self, vote: &VoteOf<TypeConfig>) -> Result<(), Status> {
+        if self.is_superseded(vote.leader_id().term) {
+            return Err(Status::failed_precondition("the group was rebuilt: join it again"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,74 @@
+//! Periodic work on the Raft group: unfinished membership changes, and log compaction by size.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::timeout;
+
+use super::RaftId;
+use super::group::Group;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The log is held in memory, too. Beyond this a snapshot takes its place, however few entries it has.
+const LOG_BYTES_MAX: usize = 8 << 20;
+
+impl Group {
+    /// Runs as long as the sentinel does.
+    pub(super) async fn upkeep(self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            self.store_features().await;
+            self.compact().await;
+            if self.status().leading {
+                // It is tried again in the next round.
+                let _unfinished = timeout(CHANGE_TIMEOUT, self.finish_membership_change()).await;
+            }
+        }
+    }
+
+    /// openraft changes voters in two steps, and leaves the second to the caller of the first, which may be gone. Until
+    /// then every decision needs a majority of the old voters, too.
+    async fn finish_membership_change(&self) {
+        let stored = self.raft().metrics().borrow_watched().membership_config.clone();
+        let membership = stored.membership();
+        let change = if let [_, .., wanted] = &membership.get_joint_config()[..] {
+            ChangeMembers::ReplaceAllVoters(wanted.clone())
+        } else {
+            // A learner at the address of a voter is the sentinel that this voter has replaced.
+            let address = |id: &RaftId| membership.get_node(id).map(|member| &member.grpc);
+            let is_replaced =
+                |id: &RaftId| membership.voter_ids().any(|voter| address(&voter) == address(id));
+            let is_gone = |id: &RaftId| is_replaced(id) && !self.has_greeted(*id);
+            let gone: BTreeSet<RaftId> = membership.learner_ids().filter(is_gone).collect();
+            if gone.is_empty() {
+                return;
+            }
+            ChangeMembers::RemoveNodes(gone)
+        };
+        match self.raft().change_membership(change, self.inner.hosted.is_some()).await {
+            Ok(_) => tracing::info!("finished an interrupted change of the group's members"),
+            Err(error) => {
+                tracing::debug!("a change of the group's members is not finished: {error}")
+            }
+        }
+    }
+
+    fn has_greeted(&self, id: RaftId) -> bool {
+        self.acquaintances().iter().any(|member| super::raft_id(member) == id)
+    }
+
+    async fn compact(&self) {
+        if self.inner.log.bytes() <= LOG_BYTES_MAX {
+            return;
+        }
+        // These fail only when Raft has stopped, which is reported elsewhere.
+        let snapshot = self.raft().metrics().borrow_watched().snapshot;
+        match snapshot.filter(|snapshot| Some(*snapshot) > self.inner.log.purged()) {
+            Some(snapshot) => drop(self.raft().trigger().purge_log(snapshot.index()).await),
+            None => drop(self.raft().trigger().snapshot().await),
+        }
+    }
+}

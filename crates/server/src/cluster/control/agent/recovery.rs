@@ -1,0 +1,140 @@
+//! What the agent does when folders were lost, restored or copied, and what it reports of discarded data.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use slotward_cluster::Topology;
+use slotward_config::SentinelAddress;
+use slotward_failover::{ClusterEvent, Entry, EventKind};
+use slotward_types::Incarnation;
+use tokio::sync::oneshot;
+
+use super::super::streams::{self, Sentinel};
+use super::Agent;
+use crate::platform::clock;
+
+impl Agent {
+    /// The newest topology that this node has accepted, in this run or an earlier one.
+    fn last_topology(&self) -> Option<Arc<Topology>> {
+        Some(Arc::clone(&self.accepted.borrow())).filter(|topology| topology.version > 0)
+    }
+
+    /// Answers `SLOTWARD TOPOLOGY`.
+    pub(super) fn describe_topology(&self, to: oneshot::Sender<Option<String>>) {
+        let Some(topology) = self.last_topology() else { return drop(to.send(None)) };
+        let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
+        tokio::task::spawn_local(async move {
+            let status = streams::status(&sentinels).await;
+            let quorum = status.as_ref().is_some_and(|status| status.has_quorum);
+            let mut is_newer =
+                quorum && status.is_some_and(|status| status.version < topology.version);
+            if is_newer {
+                // A follower may be a moment behind its leader.
+                tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+                is_newer = streams::status(&sentinels)
+                    .await
+                    .is_some_and(|status| status.version < topology.version);
+            }
+            let nodes = topology.nodes.values().map(|node| json!({"id": node.id.to_string(), "address": format!("{}:{}", node.host, node.port)}));
+            let nodes: Vec<_> = nodes.collect();
+            let document = json!({"version": topology.version, "ahead": is_ahead || is_newer, "quorum": quorum, "nodes": nodes});
+            drop(to.send(Some(document.to_string())));
+        });
+    }
+
+    /// Carries out `SLOTWARD REBUILD`, through this node's own sentinel if it has one.
+    pub(super) fn rebuild(&self, to: oneshot::Sender<Result<(), String>>) {
+        let Some(topology) = self.last_topology() else {
+            return drop(to.send(Err("ERR this node knows no topology".to_owned())));
+        };
+        let settings = self.node.live.load().settings.clone();
+        let own =
+            settings.bus_port().filter(|_| self.node.hosting.is_running()).and_then(|grpc_port| {
+                let address = SentinelAddress {
+                    host: self.myself.host.clone(),
+                    port: self.myself.port,
+                    grpc_port,
+                };
+                Sentinel::new(&address, self.node.security.of_cluster(&settings)).ok()
+            });
+        let sentinels: Vec<Sentinel> = own.into_iter().chain(self.by_reach()).collect();
+        tokio::task::spawn_local(async move {
+            drop(to.send(streams::rebuild(&sentinels, &topology).await));
+        });
+    }
+
+    /// Logs once that the sentinels' topology is ignored.
+    pub(super) fn report_ahead(&mut self) {
+        let is_ahead = self.machine.is_ahead(clock::boot_now());
+        if !std::mem::replace(&mut self.was_ahead, is_ahead) && is_ahead {
+            tracing::error!(
+                "the sentinels know less than this node: their folders were lost or restored from old copies. The node \
+                 keeps its data and ignores them. Run `slotward cluster recover`; to use the node in another cluster \
+                 instead, stop it and remove {}",
+                self.topology_path.display()
+            );
+        }
+    }
+
+    /// A sentinel keeps refusing this run because it hears another one. A run that was registered may hold writes.
+    pub(super) fn on_duplicate(&self) {
+        if !self.was_registered {
+            tracing::error!(
+                "another process is running as node {}: this folder is a copy of its folder. To add a node, start it \
+                 with an empty folder. Exiting",
+                self.myself.member.node
+            );
+            std::process::exit(1);
+        }
+    }
+
+    /// The log has registered a later run of this node. The next start gets a higher number than that.
+    pub(super) fn on_superseded(&mut self, by: Incarnation) {
+        if std::mem::replace(&mut self.is_superseded, true) {
+            return;
+        }
+        if let Err(error) = self.file.raise_past(by) {
+            tracing::error!("cannot write the node's state: {error}");
+        }
+        tracing::error!(
+            "the sentinels know a later run of this node: a copy of its folder was started, or the clock was set back. \
+             Stop the copy, if there is one, and start this node again"
+        );
+        if !self.was_registered {
+            std::process::exit(1);
+        }
+    }
+
+    /// Applies the retention of rollback files, and adds new ones to the cluster's history.
+    pub(super) fn tend_rollbacks(&self) {
+        let node = Arc::clone(&self.node);
+        if node.rollbacks.count() > 0 {
+            let node = Arc::clone(&node);
+            tokio::task::spawn_blocking(move || {
+                node.rollbacks.prune(&node.live.load().settings, clock::unix_now())
+            });
+        }
+        let reports = node.rollbacks.take_reports();
+        if reports.is_empty() {
+            return;
+        }
+        let address = format!("{}:{}", self.myself.host, self.myself.port);
+        let shard =
+            self.machine.topology().and_then(|topology| topology.shard_of(self.myself.member.node));
+        let events: Vec<ClusterEvent> = reports
+            .iter()
+            .map(|(at, text)| ClusterEvent {
+                at_ms: at.0.unsigned_abs(),
+                shard: shard.map(|shard| shard.name.clone()),
+                ..ClusterEvent::new(EventKind::Rollback, format!("{address}: {text}")).at(&address)
+            })
+            .collect();
+        let entry = Entry::history(serde_json::to_vec(&events).expect("an event is plain data"));
+        let sentinels = self.by_reach();
+        tokio::task::spawn_local(async move {
+            if streams::propose(&sentinels, (&entry, ""), streams::PATIENCE).await.is_none() {
+                node.rollbacks.report(reports);
+            }
+        });
+    }
+}

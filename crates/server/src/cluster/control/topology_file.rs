@@ -1,0 +1,60 @@
+//! The last topology that the node accepted, on its disk.
+//!
+//! With it the node notices sentinels that know less than it does, and their group can be rebuilt from it.
+//!
+//! ```text
+//! slotward-cluster-<port>.bin   message Topology of control.proto, then its CRC-64 (little-endian)
+//! ```
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotward_cluster::Topology;
+use tokio::sync::watch;
+
+/// Between two writes. Changes in between are written together.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Where the node with this port keeps it.
+pub(super) fn path(port: u16) -> PathBuf {
+    Path::new(super::DIR).join(format!("slotward-cluster-{port}.bin"))
+}
+
+fn crc(bytes: &[u8]) -> [u8; 8] {
+    slotward_rdb::crc64(0, bytes).to_le_bytes()
+}
+
+/// Reads it. The node can do without, so a damaged file is only reported.
+pub(super) fn read(path: &Path) -> Option<Topology> {
+    let bytes = std::fs::read(path).ok().filter(|bytes| !bytes.is_empty())?;
+    let intact = bytes.split_last_chunk().filter(|(body, sum)| crc(body) == **sum);
+    let topology = intact.and_then(|(body, _)| slotward_proto::decode_topology(body).ok());
+    if topology.is_none() {
+        tracing::warn!("{} is damaged and is ignored", path.display());
+    }
+    topology
+}
+
+fn write(path: &Path, topology: &Topology) -> io::Result<()> {
+    // It has the shared settings and the users' hashes. A replaced file keeps its mode.
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    let mut bytes = slotward_proto::encode_topology(topology);
+    bytes.extend(crc(&bytes));
+    slotward_system::replace(path, &bytes)
+}
+
+/// Writes each new topology, and repeats a write that failed.
+pub(super) async fn keep(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
+    while topologies.changed().await.is_ok() {
+        let (path, topology) = (path.clone(), Arc::clone(&topologies.borrow_and_update()));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &topology)).await {
+            tracing::debug!("cannot write the topology: {error}");
+            topologies.mark_changed();
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! What a full synchronisation would destroy: the part of this node's data that its master does not have.
+
+use std::sync::Arc;
+
+use slotward_keyspace::DbIndex;
+use slotward_replication::{Resume, StreamLimits, StreamParser};
+use slotward_types::{Epoch, ReplOffset};
+
+use crate::durability::aof;
+use crate::durability::rollback::{self, Commands};
+use crate::node::Node;
+
+/// A longer tail is not copied from the backlog in one piece.
+const TAIL_BYTES_MAX: u64 = 256 << 20;
+const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
+
+/// How this node's data relate to its master's.
+enum Divergence {
+    /// They are an earlier state of a shard.
+    None,
+    /// They are that up to this offset.
+    Tail(ReplOffset),
+    /// Nothing is known to be common.
+    Whole,
+}
+
+/// Writes to a rollback file what this node has and the master, whose data set stands at `master`, does not.
+pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
+    let own = node.replication.log.resume();
+    let what = format!("{:.8}-{}", own.id.to_string(), own.next);
+    match divergence(node, own, master) {
+        Divergence::None => return Ok(()),
+        Divergence::Tail(from) => {
+            let in_memory = move |node: &Node, out: &mut Commands| from_backlog(node, from, out);
+            if rollback::save_commands(node, &what, in_memory).await? {
+                return Ok(());
+            }
+            let on_disk = move |node: &Node, out: &mut Commands| {
+                aof::read_tail(node, from, own.next, |unit| out.add(unit))
+            };
+            if aof::flush(node).await && rollback::save_commands(node, &what, on_disk).await? {
+                return Ok(());
+            }
+        }
+        Divergence::Whole => {}
+    }
+    let has_keys = (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0);
+    if has_keys { rollback::save_data_set(node, &what).await } else { Ok(()) }
+}
+
+fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
+    if own.id == master.id && own.next <= master.next {
+        return Divergence::None;
+    }
+    let map = node.slot_map.load();
+    let history = node.replication.history().filter(|(_, epoch)| *epoch > Epoch(0));
+    let Some((id, epoch)) = history else { return Divergence::Whole };
+    let Some(shard) = map.topology().shards.get(&id) else { return Divergence::Whole };
+    let is_member = map.me().is_some_and(|me| shard.members.contains(&me));
+    let has_new_master = shard.last_takeover().is_some_and(|takeover| takeover.epoch > epoch);
+    // Under the same master the history would have the same id. At offset 0 the files did not tell their position.
+    if (is_member && !has_new_master) || own.next == ReplOffset(0) {
+        return Divergence::Whole;
+    }
+    let shared = shard.shared_with(epoch, own.next);
+    if node.replication.written() > shared { Divergence::Tail(shared) } else { Divergence::None }
+}
+
+/// Copies the commands from `from` on. False if the backlog does not have them, or their database is not known.
+fn from_backlog(node: &Node, from: ReplOffset, out: &mut Commands) -> anyhow::Result<bool> {
+    let log = &node.replication.log;
+    let (own, mut bytes) = (log.resume(), Vec::new());
+    let reader = log
+        .attach(Resume { id: own.id, next: from })
+        .filter(|_| own.next.0 - from.0 <= TAIL_BYTES_MAX);
+    if reader.is_none_or(|mut reader| reader.read(usize::MAX, &mut bytes).is_err()) {
+        return Ok(false);
+    }
+    let databases = node.keyspace.databases();
+    let db = match memchr::memmem::find(&bytes, SELECT) {
+        _ if databases == 1 => Some(0),
+        Some(0) => Some(0),
+        Some(_) => None,
+        None => log.db(),
+    };
+    let Some(db) = db else { return Ok(false) };
+    let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
+    let mut parser = StreamParser::new(from, db, limits);
+    parser.feed(&bytes);
+    while let Ok(Some(unit)) = parser.next_unit() {
+        out.add(&unit)?;
+    }
+    Ok(parser.offset() == own.next)
+}

@@ -1,0 +1,157 @@
+//! The folder of rollback files: data that this node had to discard and that no other node is known to have.
+//!
+//! ```text
+//! rollback/<created, ms since 1970>-<reason>-<port>-<what it holds>.<aof or rdb>
+//! ```
+//!
+//! `durability/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
+
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+use slotward_config::Settings;
+use slotward_types::UnixMillis;
+
+/// The most that one `SLOTWARD ROLLBACK READ` returns.
+const READ_BYTES_MAX: u64 = 1 << 20;
+/// Reports that wait for the sentinels.
+const UNREPORTED_MAX: usize = 64;
+
+/// One rollback file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RollbackFile {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) created: UnixMillis,
+    /// `tail`, `diverged` or `slots`.
+    pub(crate) reason: String,
+}
+
+/// What the node knows of its rollback files.
+#[derive(Debug, Default)]
+pub(crate) struct Rollbacks {
+    count: AtomicU32,
+    /// For the cluster's history: when, and in words.
+    unreported: Mutex<Vec<(UnixMillis, String)>>,
+}
+
+/// Where they are.
+pub(crate) fn folder(settings: &Settings) -> PathBuf {
+    Path::new(&settings.dir).join("rollback")
+}
+
+/// The files, oldest first.
+pub(crate) fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
+    let entries = match std::fs::read_dir(folder(settings)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let file = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let (created, rest) =
+            name.strip_suffix(".aof").or(name.strip_suffix(".rdb"))?.split_once('-')?;
+        let (created, reason) =
+            (UnixMillis(created.parse().ok()?), rest.split_once('-')?.0.to_owned());
+        Some(RollbackFile { bytes: entry.metadata().ok()?.len(), created, reason, name })
+    };
+    let mut files: Vec<RollbackFile> = entries.filter_map(|entry| file(entry.ok()?)).collect();
+    files.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+    Ok(files)
+}
+
+/// The path of a listed file. A client's word is never used as a path.
+fn path_of(settings: &Settings, name: &str) -> io::Result<PathBuf> {
+    let file = list(settings)?.into_iter().find(|file| file.name == name);
+    let file = file.ok_or_else(|| io::Error::other("no such rollback file"))?;
+    Ok(folder(settings).join(file.name))
+}
+
+/// The part of a file from `offset` on; empty at its end.
+pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (std::fs::File::open(path_of(settings, name)?)?, Vec::new());
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// How many of the oldest files are beyond the retention.
+fn surplus(files: &[RollbackFile], now: UnixMillis, seconds_max: u64, bytes_max: u64) -> usize {
+    let is_old = |file: &&RollbackFile| {
+        u64::try_from(now.0 - file.created.0).is_ok_and(|age| age / 1000 >= seconds_max)
+    };
+    let mut gone = files.iter().take_while(is_old).count();
+    while gone + 1 < files.len()
+        && files[gone..].iter().map(|file| file.bytes).sum::<u64>() > bytes_max
+    {
+        gone += 1;
+    }
+    gone
+}
+
+impl Rollbacks {
+    /// How many files there were at the last look.
+    pub(crate) fn count(&self) -> u32 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// Removes a file.
+    pub(crate) fn delete(&self, settings: &Settings, name: &str) -> io::Result<()> {
+        std::fs::remove_file(path_of(settings, name)?)?;
+        self.count.store(list(settings)?.len() as u32, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Applies the retention, and counts what is left.
+    pub(crate) fn prune(&self, settings: &Settings, now: UnixMillis) -> io::Result<()> {
+        let files = list(settings)?;
+        let gone = surplus(&files, now, settings.rollback_max_age, settings.rollback_max_size);
+        self.count.store((files.len() - gone) as u32, Ordering::Relaxed);
+        for file in &files[..gone] {
+            tracing::warn!(
+                "removing the rollback file {}: rollback-max-age or rollback-max-size is exceeded",
+                file.name
+            );
+            std::fs::remove_file(folder(settings).join(&file.name))?;
+        }
+        Ok(())
+    }
+
+    /// Queues reports for the cluster's history.
+    pub(crate) fn report(&self, reports: Vec<(UnixMillis, String)>) {
+        let mut unreported = self.unreported.lock();
+        let room = UNREPORTED_MAX.saturating_sub(unreported.len());
+        unreported.extend(reports.into_iter().take(room));
+    }
+
+    /// Takes the queued reports.
+    pub(crate) fn take_reports(&self) -> Vec<(UnixMillis, String)> {
+        std::mem::take(&mut self.unreported.lock())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_go_first_and_size_never_removes_the_newest() {
+        let file = |seconds: i64| RollbackFile {
+            name: String::new(),
+            bytes: 100,
+            created: UnixMillis(seconds * 1000),
+            reason: String::new(),
+        };
+        let files = [file(10), file(20), file(30)];
+        for (why, seconds_max, bytes_max, gone) in [
+            ("within both limits", 100, 300, 0),
+            ("one is too old", 25, 300, 1),
+            ("all are too old", 5, 300, 3),
+            ("two fit", 100, 250, 1),
+            ("not even one fits", 100, 1, 2),
+        ] {
+            assert_eq!(surplus(&files, UnixMillis(40_000), seconds_max, bytes_max), gone, "{why}");
+        }
+    }
+}
