@@ -86,7 +86,7 @@ struct Event {
 
 /// Prints the history, and with `--follow` what is added to it.
 pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> {
-    let source = options.sentinels.source(access);
+    let source = options.sentinels.source(access).newest_first(PATIENCE);
     let since = options.since.map_or(0, |Since(at)| at.as_millisecond().max(0));
     let events = source.history(since.unsigned_abs(), options.count, PATIENCE)?;
     if options.json && !options.follow {

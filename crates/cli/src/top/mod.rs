@@ -28,7 +28,7 @@ use keys::Found;
 use page::COLUMNS;
 use sample::Row;
 use screen::Screen;
-use watch::Watch;
+use watch::{STATUS_TIMEOUT, Watch};
 
 /// Who is asked if nobody is named: what `slotward cluster up` starts.
 const DEFAULT: &str = "127.0.0.1:7000";
@@ -86,6 +86,7 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
     let mut view = TopView { access, ..TopView::default() };
     loop {
         watch.look_for_nodes();
+        view.problems = watch.problems();
         let (lines, marked) = view.draw(watch.rows(), screen.height());
         screen.draw(&lines, marked)?;
         match pressed.recv_timeout(DRAW) {
@@ -100,8 +101,9 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
 
 fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
     let watch = Watch::begin(access, ONCE)?;
+    watch.await_status(Instant::now() + STATUS_TIMEOUT);
     watch.settle(Instant::now() + ONCE * 3);
-    let rows = watch.rows();
+    let (rows, problems) = (watch.rows(), watch.problems());
     let found: Vec<Option<Found>> = if options.keys {
         let find = |row: &Row| {
             let (access, node) = (access.clone(), row.node.clone());
@@ -121,8 +123,9 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
             }
             nodes.push(node);
         }
-        return say(&json!({ "nodes": nodes }).to_string());
+        return say(&json!({ "nodes": nodes, "problems": problems }).to_string());
     }
+    problems.iter().try_for_each(|problem| say(&page::problem(problem)))?;
     if !options.keys {
         return say(&page::nodes(&rows).join("\n"));
     }
@@ -134,6 +137,8 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
 #[derive(Default)]
 struct TopView {
     access: Access,
+    /// What is wrong with the cluster as a whole.
+    problems: Vec<String>,
     /// The column that sorts.
     column: usize,
     is_reversed: bool,
@@ -166,14 +171,19 @@ impl TopView {
         let sorts =
             COLUMNS.iter().map(|column| column.key.to_string()).collect::<Vec<_>>().concat();
         let help = format!(" ↑↓ enter: look into a node   {sorts}: sort   i: turn round   q: quit");
-        let mut lines = vec![help, String::new()];
+        let mut lines = vec![help];
+        // At least half of the window is left to the nodes.
+        let problems = self.problems.iter().take(height.saturating_sub(HEAD) / 2);
+        let head = HEAD + problems.len();
+        lines.extend(problems.map(|problem| page::problem(problem)));
+        lines.push(String::new());
         let mut table = page::nodes(&rows).into_iter();
         lines.extend(table.next());
         // Of more nodes than fit, those around the marked one are shown.
-        let room = height.saturating_sub(HEAD).max(1);
+        let room = height.saturating_sub(head).max(1);
         let first = (at + 1).saturating_sub(room);
         lines.extend(table.skip(first).take(room));
-        (lines, Some(HEAD + at - first))
+        (lines, Some(head + at - first))
     }
 
     fn on_key(&mut self, key: &Key) {
@@ -245,6 +255,9 @@ mod tests {
         assert!(view.draw(rows(), 24).0.join("\n").contains("SLOWLOG"));
         view.on_key(&Key::Escape);
         assert_eq!(shown(&mut view, 24), "n1");
+        view.problems = vec!["n3 is down".to_owned()];
+        assert_eq!(shown(&mut view, 24), "n1", "problems stand above the nodes");
+        assert_eq!(view.draw(rows(), 24).0[1], " ! n3 is down");
         assert!(view.draw(Vec::new(), 24).0.len() >= 2, "no nodes, no panic");
     }
 }

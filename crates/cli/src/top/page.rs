@@ -125,6 +125,11 @@ pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
     lines
 }
 
+/// Something that is wrong with the cluster as a whole.
+pub(super) fn problem(what: &str) -> String {
+    format!(" ! {what}")
+}
+
 /// One node: its commands, the slowest of them, and its keys, if they were looked for.
 pub(super) fn node(row: &Row, keys: Option<&Found>, is_looking: bool) -> Vec<String> {
     let mut lines = nodes(std::slice::from_ref(row));

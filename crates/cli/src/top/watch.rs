@@ -12,11 +12,17 @@ use slotward_resp::{Value, encode_command};
 use super::sample::{QUESTIONS, Row, Sample};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
+use crate::cluster::process::wait_until;
+use crate::cluster::status::SentinelOptions;
 
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two looks for nodes that are new.
-const LOOK_FOR_NODES: Duration = Duration::from_secs(10);
+/// Between two looks for new nodes and at the cluster's status.
+const LOOK_FOR_NODES: Duration = Duration::from_secs(5);
+/// How long a node may take to return its sentinels' status.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// So many nodes are asked for it.
+const RELAYS: usize = 3;
 /// A thread for a node needs little.
 const STACK_BYTES: usize = 256 << 10;
 
@@ -31,10 +37,13 @@ struct Seen {
 type Nodes = Arc<Mutex<BTreeMap<String, Seen>>>;
 
 /// The nodes and what they told last.
+#[derive(Clone)]
 pub(super) struct Watch {
     access: Access,
     interval: Duration,
     nodes: Nodes,
+    /// What is wrong with the cluster as a whole; `None` before the first status.
+    problems: Arc<Mutex<Option<Vec<String>>>>,
     looked: Instant,
 }
 
@@ -42,10 +51,12 @@ impl Watch {
     /// Begins to ask every node of the cluster, so often.
     pub(super) fn begin(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
         let access = access.clone();
-        let found = access.seen_nodes()?;
+        let found = all_nodes(&access)?;
         let looked = Instant::now();
-        let mut watch = Watch { access, interval, nodes: Nodes::default(), looked };
+        let mut watch =
+            Watch { access, interval, nodes: Nodes::default(), problems: Arc::default(), looked };
         watch.add(found)?;
+        watch.in_background(Watch::ask_status);
         Ok(watch)
     }
 
@@ -70,18 +81,51 @@ impl Watch {
             return;
         }
         self.looked = Instant::now();
-        let mut watch = Watch {
-            access: self.access.clone(),
-            interval: self.interval,
-            nodes: self.nodes.clone(),
-            looked: self.looked,
-        };
-        // Without a thread the nodes that are known have to do.
-        let _ = thread::Builder::new().name("top-nodes".to_owned()).spawn(move || {
-            if let Ok(found) = watch.access.seen_nodes() {
+        self.in_background(|watch| {
+            if let Ok(found) = all_nodes(&watch.access) {
                 let _ = watch.add(found);
             }
+            watch.ask_status();
         });
+    }
+
+    fn in_background(&self, work: fn(&mut Watch)) {
+        let mut watch = self.clone();
+        // Without a thread, what is known has to do.
+        let _ = thread::Builder::new().name("top-nodes".to_owned()).spawn(move || work(&mut watch));
+    }
+
+    /// Asks the sentinels through nodes that answer.
+    fn ask_status(&mut self) {
+        let mut relays = self.access.named().to_vec();
+        let answering = self.rows().into_iter().filter(|row| row.silent.is_none());
+        relays.extend(answering.map(|row| row.node).take(RELAYS));
+        relays.sort();
+        relays.dedup();
+        let source = SentinelOptions::default().source_or(&self.access, relays);
+        let problems = match source.newest_report(STATUS_TIMEOUT) {
+            Ok(report) => {
+                // A master without slots does not list its dead replicas.
+                let tls = self.access.speaks_tls();
+                let _ = self.add(report.dead_nodes().map(|node| node.endpoint(tls)).collect());
+                report.problems()
+            }
+            Err(error) => vec![format!("the cluster's status is unknown: {error:#}")],
+        };
+        *self.problems.lock() = Some(problems);
+    }
+
+    /// What is wrong with the cluster as a whole, one line each.
+    pub(super) fn problems(&self) -> Vec<String> {
+        self.problems.lock().clone().unwrap_or_default()
+    }
+
+    /// Waits for the first status until the deadline.
+    pub(super) fn await_status(&self, deadline: Instant) {
+        if !wait_until(deadline, || self.problems.lock().is_some()) {
+            let unknown = "the cluster's status is unknown: no answer in time".to_owned();
+            self.problems.lock().get_or_insert(vec![unknown]);
+        }
     }
 
     /// Waits until every node has answered twice or is known not to, but no longer than until then.
@@ -108,6 +152,18 @@ impl Watch {
         };
         nodes.iter().map(row).collect()
     }
+}
+
+/// The addresses of all nodes, also of those that are down or own no slots.
+fn all_nodes(access: &Access) -> anyhow::Result<Vec<String>> {
+    let topology = access.seen_topology()?;
+    if topology.is_cluster {
+        return Ok(access.nodes()?.into_iter().map(|line| line.address).collect());
+    }
+    // A replica does not know the others. If its master is down, it is all that is known.
+    let masters = topology.shards.iter().map(|shard| shard.master.clone()).collect();
+    let shards = access.through(masters).seen_topology().unwrap_or(topology).shards.into_iter();
+    Ok(shards.flat_map(|shard| [vec![shard.master], shard.replicas].concat()).collect())
 }
 
 fn keep_asking(nodes: &Nodes, access: &Access, address: &str, interval: Duration) {

@@ -7,16 +7,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use slotward_resp::{Value, encode_command};
 
-use super::facts::{Answer, Delay, Facts, Group, Member, Node, Sentinel, Slow};
+use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
 use super::rules;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
-use crate::cluster::status::{SentinelOptions, SentinelReport, Source};
+use crate::cluster::status::{Report, SentinelOptions, sentinel_addresses};
 
 /// How long a node may take for one answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// So many are asked at the same time.
 const AT_ONCE: usize = 64;
+/// So many nodes are asked for their sentinels' status.
+const RELAYS: usize = 3;
 /// Keys of which each node tells the size.
 const KEYS: usize = 200;
 /// Only the largest are of interest.
@@ -51,27 +53,57 @@ fn now_ms() -> i64 {
 /// Finds the nodes and asks them all.
 pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Result<Facts> {
     let (is_cluster, mut nodes) = nodes(access)?;
-    let answers = for_all(&nodes, |node| ask(access, node, is_cluster));
-    for (node, answer) in nodes.iter_mut().zip(answers) {
-        node.answer = answer.map_err(|error| error.to_string());
-    }
+    ask_nodes(access, &mut nodes, is_cluster);
     let mut sentinels = options.named().to_vec();
     if sentinels.is_empty() {
         let named = nodes.iter().filter_map(|node| node.told()?.setting("sentinels"));
-        sentinels.extend(named.flat_map(str::split_whitespace).map(str::to_owned));
+        sentinels.extend(named.flat_map(sentinel_addresses));
         sentinels.sort();
         sentinels.dedup();
     }
     let source = options.source(access);
-    let sentinels = match &sentinels[..] {
-        // They may live inside the nodes, which tell of them.
-        [] => nodes_sentinels(&options.source_or(access, addresses(&nodes))),
-        named => for_all(named, |address| Sentinel {
-            address: address.clone(),
-            answer: ask_sentinels(&source.at(std::slice::from_ref(address))),
-        }),
-    };
-    Ok(Facts { is_cluster, nodes, sentinels, now_s: now_ms() / 1000, backup_age_s: None })
+    let sentinels = for_all(&sentinels, |address| {
+        let answer = source.at(std::slice::from_ref(address)).report(PATIENCE);
+        Sentinel { address: address.clone(), answer: answer.map_err(|error| format!("{error:#}")) }
+    });
+    // Sentinels may live inside the nodes, or be reachable only from there.
+    let relays = nodes.iter().filter(|node| node.told().is_some()).take(RELAYS);
+    let relays: Vec<String> = relays.map(|node| node.address.clone()).collect();
+    let relayed = source.at(&relays).newest_report(PATIENCE).ok();
+    let direct = sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
+    let reports = direct.chain(&relayed).filter(|report| report.has_sentinels());
+    let status = reports.max_by_key(|report| report.recency()).cloned();
+    if let Some(status) = status.as_ref().filter(|_| !is_cluster) {
+        let mut missing = missing_members(access, status, &nodes);
+        ask_nodes(access, &mut missing, is_cluster);
+        nodes.extend(missing);
+    }
+    Ok(Facts { is_cluster, nodes, sentinels, status, now_s: now_ms() / 1000, backup_age_s: None })
+}
+
+fn ask_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {
+    let answers = for_all(nodes, |node| ask(access, node, is_cluster));
+    for (node, answer) in nodes.iter_mut().zip(answers) {
+        node.answer = answer.map_err(|error| error.to_string());
+    }
+}
+
+/// Dead replicas of a group without slots: their master no longer lists them, the sentinels do.
+fn missing_members(access: &Access, status: &Report, nodes: &[Node]) -> Vec<Node> {
+    let master = nodes.iter().find(|node| node.master.is_none()).map(|node| &node.address);
+    let dead = status.dead_nodes().filter(|node| node.role != "master");
+    let dead = dead.map(|node| node.endpoint(access.speaks_tls()));
+    let missing = dead.filter(|address| nodes.iter().all(|node| node.address != *address));
+    missing.map(|address| unasked(&address, master.map(String::as_str))).collect()
+}
+
+fn unasked(address: &str, master: Option<&str>) -> Node {
+    Node {
+        address: address.to_owned(),
+        master: master.map(str::to_owned),
+        slots: Vec::new(),
+        answer: Err("it was not asked".to_owned()),
+    }
 }
 
 /// All nodes, and whether they share slots.
@@ -84,46 +116,15 @@ fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
         },
     }
     let asked = access.topology()?;
-    let masters = asked.shards.into_iter().map(|shard| shard.master).collect();
-    // A replica does not know of the others.
-    let shards = access.through(masters).topology()?.shards.into_iter();
-    let node = |address: &str, master: Option<&str>| Node {
-        address: address.to_owned(),
-        master: master.map(str::to_owned),
-        slots: Vec::new(),
-        answer: Err("it was not asked".to_owned()),
-    };
+    let masters = asked.shards.iter().map(|shard| shard.master.clone()).collect();
+    // A replica does not know of the others. If its master is down, it is all that is known.
+    let shards = access.through(masters).topology().unwrap_or(asked).shards.into_iter();
     let nodes = shards.flat_map(|shard| {
-        let master = [node(&shard.master, None)].into_iter();
-        let replicas = shard.replicas.iter().map(|address| node(address, Some(&shard.master)));
+        let master = [unasked(&shard.master, None)].into_iter();
+        let replicas = shard.replicas.iter().map(|address| unasked(address, Some(&shard.master)));
         master.chain(replicas).collect::<Vec<Node>>()
     });
     Ok((false, nodes.collect()))
-}
-
-fn ask_sentinels(source: &Source) -> Result<Group, String> {
-    let report = source.report(PATIENCE).map_err(|error| format!("{error:#}"))?;
-    let member = |one: SentinelReport| Member { address: one.address, down: one.down };
-    let sentinels = report.sentinels.into_iter().map(member).collect();
-    Ok(Group { leader: report.leader, sentinels, is_silent: report.sentinels_silent })
-}
-
-/// What nodes tell of their sentinels, if they have any.
-fn nodes_sentinels(source: &Source) -> Vec<Sentinel> {
-    let Ok(group) = ask_sentinels(source) else { return Vec::new() };
-    let address = group.sentinels.first().map(|member| member.address.clone());
-    let has_some = group.is_silent || address.is_some();
-    let answer = Ok(group);
-    has_some
-        .then(|| Sentinel { address: address.unwrap_or_default(), answer })
-        .into_iter()
-        .collect()
-}
-
-/// Where those serve that answer.
-fn addresses(nodes: &[Node]) -> Vec<String> {
-    let alive = nodes.iter().filter(|node| node.told().is_some());
-    alive.map(|node| node.address.clone()).collect()
 }
 
 /// Sends all commands together. What is refused gives nothing, and is noted.

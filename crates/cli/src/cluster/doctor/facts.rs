@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use slotward_types::Slot;
 
 use crate::cluster::nodes::NodeLine;
+use crate::cluster::status::Report;
 
 /// A cluster, or a master and its replicas.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +17,8 @@ pub(super) struct Facts {
     pub(super) nodes: Vec<Node>,
     /// What each sentinel that was asked says.
     pub(super) sentinels: Vec<Sentinel>,
+    /// The status with the newest topology, if the nodes have sentinels.
+    pub(super) status: Option<Report>,
     /// When it was looked, in seconds since 1970.
     pub(super) now_s: i64,
     /// The age of the newest backup in seconds, if backups were to be looked at; `None` in it if there is none.
@@ -88,27 +91,7 @@ pub(super) struct Sentinel {
     /// Where it was asked.
     pub(super) address: String,
     /// What it says, or why it does not.
-    pub(super) answer: Result<Group, String>,
-}
-
-/// The sentinels, as one of them sees them.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Group {
-    /// The address of the leader.
-    pub(super) leader: Option<String>,
-    /// All of them.
-    pub(super) sentinels: Vec<Member>,
-    /// The nodes have sentinels, and none of these answers.
-    pub(super) is_silent: bool,
-}
-
-/// One of them.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Member {
-    /// Where it serves.
-    pub(super) address: String,
-    /// Whether it is silent.
-    pub(super) down: bool,
+    pub(super) answer: Result<Report, String>,
 }
 
 impl Answer {

@@ -2,12 +2,15 @@
 //!
 //! A rule speaks of a fault once, however many nodes have it. What a cluster that works well may look like is no
 //! fault: operators stop reading who warns them every day.
+//!
+//! No advice may lose data. Where every way out might, it points to `slotward cluster recover`, which shows a plan first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::facts::{Answer, Facts, Node};
+use crate::cluster::status::Report;
 
 /// How bad it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -43,9 +46,12 @@ type Rule = fn(&Facts) -> Vec<Found>;
 /// All rules. Of the same level, the first come first.
 const RULES: &[(&str, Rule)] = &[
     ("slots-without-master", slots_without_master),
+    ("shard-without-master", shard_without_master),
+    ("sentinels-behind", sentinels_behind),
     ("unreachable", unreachable),
     ("no-replica", no_replica),
     ("sentinels", sentinels),
+    ("rollback-files", rollback_files),
     ("save-failed", save_failed),
     ("memory-full", memory_full),
     ("memory-promised", memory_promised),
@@ -83,6 +89,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     found.sort_by_key(|finding| finding.level);
     found
 }
+
+/// The way out when starting what is missing does not help.
+const RECOVER: &str =
+    "slotward cluster recover shows a plan, and changes nothing without --yes (docs/recovery.md).";
 
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
@@ -122,9 +132,43 @@ fn slots_without_master(facts: &Facts) -> Vec<Found> {
         return Vec::new();
     }
     let what = format!("{count} slots have no master: commands on their keys fail");
-    let advice = "If they were never given out: redis-cli --cluster fix HOST:PORT. Otherwise start the \
-                  nodes that had them.";
-    vec![(Level::Serious, what, Vec::new(), advice.to_owned())]
+    let advice = format!(
+        "Start the nodes that had them, with their folders. If these are gone for good, {RECOVER} Slots that never \
+         had a master: CLUSTER ADDSLOTS."
+    );
+    vec![(Level::Serious, what, Vec::new(), advice)]
+}
+
+fn shard_without_master(facts: &Facts) -> Vec<Found> {
+    let shards = facts.status.iter().flat_map(Report::without_master);
+    let finding = shards.map(|(shard, what)| {
+        let master = shard.members.iter().take(1).map(|node| node.address.clone()).collect();
+        let advice = format!(
+            "Start the shard's nodes and the sentinels that are down, with their folders. If no master comes back, \
+             {RECOVER}"
+        );
+        (Level::Serious, what, master, advice)
+    });
+    finding.collect()
+}
+
+fn sentinels_behind(facts: &Facts) -> Vec<Found> {
+    let Some(status) = &facts.status else { return Vec::new() };
+    let ahead = status.nodes().filter(|node| status.sentinels_empty || node.ahead == Some(true));
+    let what = "nodes know a newer topology than the sentinels, whose folders were lost or restored from an old copy";
+    let advice = format!("Leave the nodes and their folders as they are. {RECOVER}");
+    let nodes = ahead.map(|node| node.address.clone()).collect();
+    found(Level::Serious, what, nodes, advice).into_iter().collect()
+}
+
+fn rollback_files(facts: &Facts) -> Vec<Found> {
+    let nodes = facts.status.iter().flat_map(Report::nodes);
+    let keeping = nodes.filter(|node| node.rollback_files.is_some_and(|count| count > 0));
+    let what =
+        "rollback files hold data that a node has discarded, and that no other node may have";
+    let advice = "slotward cluster rollback lists them (docs/recovery.md).";
+    let nodes = keeping.map(|node| node.address.clone()).collect();
+    found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn unreachable(facts: &Facts) -> Vec<Found> {
@@ -134,9 +178,18 @@ fn unreachable(facts: &Facts) -> Vec<Found> {
         let (level, role) =
             if is_master { (Level::Serious, "master") } else { (Level::Warning, "replica") };
         let what = format!("a {role} does not answer: {why}");
-        let advice = "Start it, or see why it cannot be reached. If it is gone for good: slotward \
-                      cluster remove.";
-        (level, what, vec![node.address.clone()], advice.to_owned())
+        // Without a master that answers, this node's folder may hold the only copy.
+        let is_spare = !is_master
+            && node.master.as_ref().is_none_or(|master| facts.told().any(|(it, _)| it.address == *master));
+        let start = "Start it with its folder, or see why it cannot be reached. If it is gone for good";
+        let advice = match (is_spare, facts.status.is_some()) {
+            (true, _) => format!("{start}: slotward cluster remove."),
+            (false, true) => format!("{start}, {RECOVER}"),
+            (false, false) => "See why it cannot be reached. Do not start a master without its data: its replicas \
+                               would become empty, too. See \"Losses\" in docs/troubleshooting.md."
+                .to_owned(),
+        };
+        (level, what, vec![node.address.clone()], advice)
     })
     .collect()
 }
@@ -148,37 +201,57 @@ fn follows(node: &Node) -> bool {
 
 fn no_replica(facts: &Facts) -> Vec<Found> {
     let alone = facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| follows(node)));
+    // A master that is down has a finding of its own.
+    let alone = alone.filter(|(master, _)| master.told().is_some());
     let alone: Vec<String> = alone.map(|(master, _)| master.address.clone()).collect();
     // A server alone is what somebody wanted.
     let level = if facts.nodes.len() > 1 { Level::Serious } else { Level::Warning };
     let what = "no replica follows this master: if it fails, its data are gone until it is back";
-    let advice = "Add one: slotward cluster add HOST:PORT --replica-of MASTER. If there is one, see why it \
+    let advice = "Add an empty node: slotward cluster add HOST:PORT --replica-of MASTER. If there is one, see why it \
                   does not follow.";
     found(level, what, alone, advice).into_iter().collect()
 }
 
 fn sentinels(facts: &Facts) -> Vec<Found> {
     let mut all = Vec::new();
-    let groups = || facts.sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
-    let silent = facts.sentinels.iter().filter(|sentinel| sentinel.answer.is_err());
-    let mut down: BTreeSet<String> = silent.map(|sentinel| sentinel.address.clone()).collect();
-    let members = groups().flat_map(|group| &group.sentinels);
-    down.extend(members.filter(|member| member.down).map(|member| member.address.clone()));
-    let count = groups().map(|group| group.sentinels.len()).max().unwrap_or(0);
-    if !facts.sentinels.is_empty() && groups().all(|group| group.leader.is_none()) {
-        let what = "the sentinels have no leader: nobody takes over when a master fails";
-        let advice =
-            "A majority of them has to run and to reach each other. Start those that are missing.";
-        let nodes = facts.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
-        all.extend(found(Level::Serious, what, nodes, advice));
+    let members = facts.status.as_ref().map_or(&[][..], |status| &status.sentinels);
+    let count = members.len();
+    let is_empty = |report: &Report| report.sentinels.is_empty();
+    let asked = |is_so: &dyn Fn(&Result<Report, String>) -> bool| {
+        let those = facts.sentinels.iter().filter(|sentinel| is_so(&sentinel.answer));
+        those.map(|sentinel| sentinel.address.clone()).collect::<BTreeSet<String>>()
+    };
+    let empty = asked(&|answer| answer.as_ref().is_ok_and(is_empty));
+    let mut down = asked(&Result::is_err);
+    down.extend(members.iter().filter(|member| member.down).map(|member| member.address.clone()));
+    let no_quorum = match &facts.status {
+        Some(status) => status.no_quorum(),
+        None => (!facts.sentinels.is_empty()).then(|| "the sentinels have no leader".to_owned()),
+    };
+    if let Some(why) = no_quorum {
+        let advice = format!(
+            "A majority of them has to run and to reach each other. Start those that are missing, with their \
+             folders. If these are gone for good, {RECOVER}"
+        );
+        let nodes = down.union(&empty).cloned().collect();
+        all.push((Level::Serious, format!("{why}: no failover is possible"), nodes, advice));
     }
     let what = "a sentinel does not answer";
-    let advice = "Start it: failovers need a majority of all sentinels.";
-    all.extend(found(Level::Warning, what, down.into_iter().collect(), advice));
+    let advice = "Start it with its folder: failovers need a majority of all sentinels.";
+    all.extend(found(Level::Warning, what, down.difference(&empty).cloned().collect(), advice));
+    let what = "a sentinel is in no group: it is new, or has lost its folder";
+    let advice =
+        "It joins by itself while a majority of the group is up. If it does not, its log says why.";
+    all.extend(found(Level::Warning, what, empty.into_iter().collect(), advice));
     if (1..3).contains(&count) {
         let what = format!("{count} sentinels: with the loss of one there are no more failovers");
         let advice = "Run three, each on a host of its own.";
-        all.push((Level::Warning, what, Vec::new(), advice.to_owned()));
+        // On one machine, which is an experiment or has no choice, more of them would fail together.
+        let sentinel_hosts = members.iter().filter_map(|it| Some(it.address.rsplit_once(':')?.0));
+        let hosts: BTreeSet<&str> =
+            facts.nodes.iter().map(Node::host).chain(sentinel_hosts).collect();
+        let level = if hosts.len() > 1 { Level::Warning } else { Level::Hint };
+        all.push((level, what, Vec::new(), advice.to_owned()));
     }
     all
 }
@@ -187,9 +260,9 @@ fn save_failed(facts: &Facts) -> Vec<Found> {
     let of = |field: &'static str, what: &str, advice: &str| {
         found(Level::Serious, what, nodes_that(facts, |it| it.text(field) == "err"), advice)
     };
-    let room =
-        "Make room in the folder that CONFIG GET dir names, and see the node's log. Then BGSAVE.";
-    let log = "Make room in the folder that CONFIG GET dir names, and see the node's log.";
+    let log = "Enlarge the disk of the folder that CONFIG GET dir names, or move unrelated files off it, and see the \
+               node's log. Keep the node running and its own files in place.";
+    let room = &format!("{log} Then BGSAVE.");
     let failures = [
         of("rdb_last_bgsave_status", "the last snapshot failed", room),
         of("aof_last_write_status", "the append-only log cannot be written", log),
@@ -212,7 +285,7 @@ fn memory_full(facts: &Facts) -> Vec<Found> {
     let refuses = |answer: &Answer| answer.text("maxmemory_policy") == "noeviction";
     let full = nodes_that(facts, |it| refuses(it) && percent(it) >= 95);
     let near = nodes_that(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
-    let advice = "Raise maxmemory, add masters, or give keys a time to live.";
+    let advice = "Raise maxmemory, or add masters: slotward cluster add --master.";
     let full =
         found(Level::Serious, "memory is used up: writes are refused, or will be", full, advice);
     let near =
@@ -237,14 +310,15 @@ fn memory_promised(facts: &Facts) -> Vec<Found> {
         if there > 0 && wanted > there {
             let what =
                 format!("nodes on {host} may take {wanted_text}, and the machine has {there_text}");
-            let advice = "Lower maxmemory: the system ends processes when memory is gone.";
+            let advice = "The system ends processes when memory is gone. Add memory, move nodes to other machines, or \
+                          lower maxmemory, but not below used_memory: that may evict keys.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
         } else if is_unlimited && wanted > there / 2 {
             let what = format!(
                 "there is no maxmemory on {host}, and {wanted_text} of {there_text} are used already"
             );
-            let advice = "Set maxmemory to three quarters of the machine's memory at most: without it, the \
-                          system ends the process when memory is gone.";
+            let advice = "The system ends the process when memory is gone. Add memory or masters, and set maxmemory \
+                          above used_memory, to three quarters of the machine's memory at most.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
         }
     }
@@ -380,7 +454,8 @@ fn policy_without_limit(facts: &Facts) -> Vec<Found> {
     });
     let what =
         "maxmemory-policy says what to evict, but there is no maxmemory: nothing is ever evicted";
-    found(Level::Warning, what, nodes, "Set maxmemory.").into_iter().collect()
+    let advice = "If these keys are a cache and may be evicted, set maxmemory. If not, set maxmemory-policy noeviction.";
+    found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 /// What all nodes should have in common: any of them may become master.
@@ -427,8 +502,8 @@ fn settings_differ(facts: &Facts) -> Vec<Found> {
         }
     }
     let what = format!("settings differ from the other nodes': {}", differing.join(", "));
-    let advice =
-        "Any replica may become master. slotward cluster config NAME=VALUE sets them on all nodes.";
+    let advice = "Any replica may become master. slotward cluster config NAME=VALUE sets them on all nodes: choose the \
+         value that keeps more data, such as the higher maxmemory.";
     found(Level::Warning, what, odd.into_iter().collect(), advice).into_iter().collect()
 }
 
@@ -467,7 +542,8 @@ fn open_slots(facts: &Facts) -> Vec<Found> {
         open.map(|(node, answer)| (node.address.clone(), answer.open_slots.join(" "))).unzip();
     let what =
         format!("slots were opened to be moved by hand, and are not closed: {}", slots.join(" "));
-    let advice = "If nobody moves them now: redis-cli --cluster fix HOST:PORT.";
+    let advice = "Their keys may be on two nodes. If no move is running, and once all masters answer, finish it: \
+                  redis-cli --cluster fix HOST:PORT.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
@@ -482,8 +558,8 @@ fn slow_move(facts: &Facts) -> Vec<Found> {
     });
     let (nodes, moves): (Vec<String>, Vec<String>) = slow.unzip();
     let what = format!("slots have been moving for long: {}", moves.join(", "));
-    let advice =
-        "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS ends them.";
+    let advice = "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS ends them; the \
+                  keys stay at the source.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
@@ -642,8 +718,8 @@ fn idle_master(facts: &Facts) -> Vec<Found> {
     };
     let idle = facts.nodes.iter().filter(is_idle).map(|node| node.address.clone()).collect();
     let what = "this node has no slots, and follows nobody";
-    let advice =
-        "slotward cluster rebalance gives it its share; CLUSTER REPLICATE makes it a replica.";
+    let advice = "If it has no keys (DBSIZE), slotward cluster rebalance gives it its share, or slotward cluster add \
+                  makes it a replica.";
     found(Level::Hint, what, idle, advice).into_iter().collect()
 }
 

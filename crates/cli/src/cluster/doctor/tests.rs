@@ -1,8 +1,9 @@
 //! Each rule finds its fault, and only that; in a healthy cluster none finds anything.
 
-use super::facts::{Answer, Delay, Facts, Group, Member, Node, Sentinel, Slow};
+use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
 use super::rules::{Level, judge};
 use super::text;
+use crate::cluster::status::{NodeReport, Report, SentinelReport, ShardReport};
 
 const NOW: i64 = 1_800_000_000;
 const GIB: u64 = 1 << 30;
@@ -49,11 +50,16 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
 
 /// Two masters and their replicas on hosts of their own, and three sentinels.
 fn healthy() -> Facts {
-    let member = |number| Member { address: format!("s{number}:1"), down: false };
-    let group = Group {
+    let member =
+        |number| SentinelReport { address: format!("s{number}:1"), down: false, voter: true };
+    let master = NodeReport { address: "a:1".to_owned(), ..NodeReport::default() };
+    let shard =
+        ShardReport { state: "ok".to_owned(), members: vec![master], ..ShardReport::default() };
+    let group = Report {
         leader: Some("s1:1".to_owned()),
         sentinels: (1..=3).map(member).collect(),
-        is_silent: false,
+        shards: vec![shard],
+        ..Report::default()
     };
     let sentinel = |number| Sentinel { address: format!("s{number}:1"), answer: Ok(group.clone()) };
     Facts {
@@ -65,6 +71,7 @@ fn healthy() -> Facts {
             node("d:1", Some("b:1"), &[]),
         ],
         sentinels: (1..=3).map(sentinel).collect(),
+        status: Some(group),
         now_s: NOW,
         backup_age_s: None,
     }
@@ -73,6 +80,10 @@ fn healthy() -> Facts {
 /// What the node at this place says.
 fn at(facts: &mut Facts, index: usize) -> &mut Answer {
     facts.nodes[index].answer.as_mut().expect("all nodes answer")
+}
+
+fn status(facts: &mut Facts) -> &mut Report {
+    facts.status.as_mut().expect("there are sentinels")
 }
 
 fn set(facts: &mut Facts, index: usize, name: &str, value: impl ToString) {
@@ -97,9 +108,15 @@ const FAULTS: &[(&str, Level, Plant)] = &[
         it.nodes[4].answer = Err("connection refused".to_owned());
     }),
     ("no-replica", Level::Serious, |it| _ = it.nodes.pop()),
-    ("sentinels", Level::Serious, |it| {
-        it.sentinels.iter_mut().for_each(|one| one.answer.as_mut().unwrap().leader = None);
+    ("shard-without-master", Level::Serious, |it| status(it).shards[0].state = "down".to_owned()),
+    ("sentinels-behind", Level::Serious, |it| status(it).shards[0].members[0].ahead = Some(true)),
+    ("sentinels-behind", Level::Serious, |it| status(it).sentinels_empty = true),
+    ("rollback-files", Level::Warning, |it| {
+        status(it).shards[0].members[0].rollback_files = Some(1)
     }),
+    ("sentinels", Level::Warning, |it| status(it).sentinels.truncate(1)),
+    ("sentinels", Level::Serious, |it| status(it).leader = None),
+    ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Ok(Report::default())),
     ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Err("no answer".to_owned())),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
     ("memory-full", Level::Serious, |it| set(it, 1, "used_memory", 3_900_000_000u64)),
@@ -229,6 +246,33 @@ fn each_fault_is_found_and_no_other() {
 }
 
 #[test]
+fn no_advice_loses_data() {
+    for (rule, _, plant) in FAULTS {
+        let mut facts = healthy();
+        plant(&mut facts);
+        let advice = judge(&facts).remove(0).advice;
+        for step in
+            ["FLUSH", "RESET", "FORCE", "TAKEOVER", "cluster create", "cluster form", "Empty "]
+        {
+            assert!(!advice.contains(step), "{rule}: {advice}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_may_have_the_only_copy_is_not_to_be_removed() {
+    let mut facts = healthy();
+    for index in [0, 2] {
+        facts.nodes[index].answer = Err("connection refused".to_owned());
+    }
+    let found = judge(&facts);
+    assert_eq!(found.len(), 2);
+    for finding in found {
+        assert!(finding.advice.contains("cluster recover") && !finding.advice.contains("remove"));
+    }
+}
+
+#[test]
 fn the_worst_comes_first_and_many_nodes_are_a_number() {
     let mut facts = healthy();
     set(&mut facts, 1, "slotward_overcommit_memory", 2);
@@ -249,6 +293,7 @@ fn a_server_alone_is_told_what_it_risks() {
     let mut facts = healthy();
     facts.is_cluster = false;
     facts.sentinels.clear();
+    facts.status = None;
     facts.nodes.truncate(1);
     let found = judge(&facts);
     assert_eq!(

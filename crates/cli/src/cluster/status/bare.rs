@@ -1,13 +1,27 @@
 //! The status of servers without sentinels of Slotward's, put together from what each of them tells: a node that decides for
 //! itself, and clusters and groups of Redis and Valkey.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use crate::access::{Access, field};
 
+/// For one answer of a node.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A document of the same form as a sentinel's, with what nodes know.
 pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
-    let topology = access.seen_topology()?;
+    let mut topology = access.seen_topology()?;
+    if topology.is_cluster {
+        // The topology leaves out replicas that have failed.
+        let lines = access.nodes()?;
+        for shard in &mut topology.shards {
+            let master = lines.iter().filter(|line| line.address == shard.master);
+            let replicas = master.flat_map(|master| master.replicas(&lines));
+            shard.replicas = replicas.map(|line| line.address.clone()).collect();
+        }
+    }
     let shards = topology.shards.iter().enumerate().map(|(index, shard)| {
         let members = [&shard.master].into_iter().chain(&shard.replicas);
         let members: Vec<Value> = members.map(|address| member(access, address)).collect();
@@ -38,7 +52,7 @@ pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
 }
 
 fn member(access: &Access, address: &str) -> Value {
-    let told = access.connect(address).and_then(|mut node| {
+    let told = access.connect_for(address, TIMEOUT).and_then(|mut node| {
         Ok((
             node.text(&["INFO", "replication"])?,
             node.text(&["CLUSTER", "MYID"]).unwrap_or_default(),
@@ -69,4 +83,25 @@ fn member(access: &Access, address: &str) -> Value {
         "lease_ms_left": 0,
         "promotable": is_master || link == "up",
     })
+}
+
+/// Puts the shards that a node knows into the document of sentinels that know none.
+pub(super) fn add_shards(document: &mut Value, mut of_node: Value) {
+    let mut unassigned = document["unassigned"].as_array().cloned().unwrap_or_default();
+    let shards = of_node["shards"].as_array_mut().into_iter().flatten();
+    for member in shards.filter_map(|shard| shard["members"].as_array_mut()).flatten() {
+        let Some(at) = unassigned.iter().position(|node| node["id"] == member["id"]) else {
+            continue;
+        };
+        let registered = unassigned.remove(at);
+        for name in ["ahead", "rollback_files"] {
+            if let Some(value) = registered.get(name) {
+                member[name] = value.clone();
+            }
+        }
+    }
+    document["unassigned"] = unassigned.into();
+    document["shards"] = of_node["shards"].take();
+    document["slots_assigned"] = of_node["slots_assigned"].take();
+    document["sentinels_empty"] = true.into();
 }

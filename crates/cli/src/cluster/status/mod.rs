@@ -12,9 +12,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use clap::Args;
+use serde::Deserialize;
 
-pub(crate) use report::{Report, SentinelReport, ShardReport, TakeoverReport};
-pub(crate) use source::{SentinelOptions, Source};
+#[cfg(test)]
+pub(crate) use report::{NodeReport, SentinelReport};
+pub(crate) use report::{Report, ShardReport, TakeoverReport};
+pub(crate) use source::{SentinelOptions, Source, sentinel_addresses};
 
 use super::{PATIENCE, say};
 use crate::access::Access;
@@ -54,11 +57,12 @@ pub(crate) fn status(access: &Access, options: &Status) -> anyhow::Result<()> {
 }
 
 fn print(source: &Source, options: &Status) -> anyhow::Result<()> {
-    let document = source.whole_document(PATIENCE)?;
+    let mut document = source.whole_document(PATIENCE)?;
+    let report = Report::deserialize(&document).context("the status cannot be read")?;
     if options.json {
+        document["problems"] = report.problems().into();
         return say(&document.to_string());
     }
-    let report = serde_json::from_value(document).context("the status cannot be read")?;
     say(&table::render(&report, options.wide, now()))
 }
 

@@ -6,7 +6,7 @@ use super::figures::Figures;
 
 /// What a sentinel says; it describes the document itself, `status.rs` in its crate. Fields
 /// that nobody here needs are passed over.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Report {
     /// The address of the leader.
     pub(crate) leader: Option<String>,
@@ -28,6 +28,9 @@ pub(crate) struct Report {
     /// Whether there are sentinels of which none answers: then nodes have told this.
     #[serde(default)]
     pub(crate) sentinels_silent: bool,
+    /// Whether the sentinels know no shard although nodes own slots: then the shards come from the nodes.
+    #[serde(default)]
+    pub(crate) sentinels_empty: bool,
 }
 
 /// A sentinel, as one of them sees it.
@@ -37,10 +40,13 @@ pub(crate) struct SentinelReport {
     pub(crate) address: String,
     /// Whether it is silent.
     pub(crate) down: bool,
+    /// Whether it counts towards the majority.
+    #[serde(default = "yes")]
+    pub(crate) voter: bool,
 }
 
 /// A shard.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct ShardReport {
     /// Its name.
     pub(crate) name: String,
@@ -88,7 +94,7 @@ pub(crate) struct MoveReport {
 }
 
 /// A node.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct NodeReport {
     /// Its id.
     pub(crate) id: String,
@@ -115,6 +121,12 @@ pub(crate) struct NodeReport {
     /// Whether it is in the cluster; one that is not yet, or no more, is nobody's concern.
     #[serde(default = "yes")]
     pub(crate) met: bool,
+    /// Its TLS port, if it has one.
+    pub(crate) tls_port: Option<u16>,
+    /// How many files with discarded data it keeps. Older versions do not report it.
+    pub(crate) rollback_files: Option<u64>,
+    /// Whether it knows a newer topology than the sentinels. Older versions do not report it.
+    pub(crate) ahead: Option<bool>,
     /// What it tells of itself.
     #[serde(flatten)]
     pub(crate) figures: Figures,
@@ -124,7 +136,97 @@ fn yes() -> bool {
     true
 }
 
+impl NodeReport {
+    /// Where to connect to it, with or without TLS.
+    pub(crate) fn endpoint(&self, tls: bool) -> String {
+        match (self.address.rsplit_once(':'), self.tls_port) {
+            (Some((host, _)), Some(port @ 1..)) if tls => format!("{host}:{port}"),
+            _ => self.address.clone(),
+        }
+    }
+}
+
 impl Report {
+    /// All nodes, in shards or not.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeReport> {
+        self.shards.iter().flat_map(|shard| &shard.members).chain(&self.unassigned)
+    }
+
+    /// The members of shards that are suspected or failed.
+    pub(crate) fn dead_nodes(&self) -> impl Iterator<Item = &NodeReport> {
+        self.shards.iter().flat_map(|shard| &shard.members).filter(|node| node.state != "online")
+    }
+
+    /// Whether the nodes have sentinels, in whatever state.
+    pub(crate) fn has_sentinels(&self) -> bool {
+        self.sentinels_silent || self.sentinels_empty || !self.sentinels.is_empty()
+    }
+
+    /// Sorts reports of one cluster: the greatest has the newest topology. An empty sentinel's comes first, and at the
+    /// same version that of a sentinel that is cut off comes before the majority's.
+    pub(crate) fn recency(&self) -> impl Ord + use<> {
+        let has_group = !self.sentinels.is_empty();
+        (!self.shards.is_empty(), has_group, self.version, self.no_quorum().is_none(), self.term)
+    }
+
+    /// Why the sentinels cannot decide anything, if so. A leader that has lost its majority still names itself.
+    pub(crate) fn no_quorum(&self) -> Option<String> {
+        if self.sentinels_silent {
+            return Some("no sentinel answers".to_owned());
+        }
+        if self.sentinels.is_empty() {
+            return self.sentinels_empty.then(|| "the sentinels have no leader".to_owned());
+        }
+        let voters = || self.sentinels.iter().filter(|sentinel| sentinel.voter);
+        let (all, up) = (voters().count(), voters().filter(|sentinel| !sentinel.down).count());
+        if up <= all / 2 {
+            return Some(format!("the sentinels have lost their majority, {up} of {all} are up"));
+        }
+        let leads = |one: &SentinelReport| !one.down && self.leader.as_ref() == Some(&one.address);
+        (!self.sentinels.iter().any(leads)).then(|| "the sentinels have no leader".to_owned())
+    }
+
+    /// The shards with data whose master accepts no writes, each with a sentence that says so.
+    pub(crate) fn without_master(&self) -> impl Iterator<Item = (&ShardReport, String)> {
+        let has_data = |shard: &&ShardReport| self.slots_assigned == 0 || !shard.slots.is_empty();
+        self.shards.iter().filter(has_data).filter_map(|shard| {
+            let why = match shard.state.as_str() {
+                "ok" => return None,
+                "waiting" => "it is up, but accepts no writes",
+                "failing over" => "it is down, and the failover has not finished",
+                _ => "it is down",
+            };
+            Some((shard, format!("{} has no working master: {why}", shard.name)))
+        })
+    }
+
+    /// What needs an operator's attention, one line each, the worst first.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut lines: Vec<String> = self.without_master().map(|(_, what)| what).collect();
+        lines.extend(self.no_quorum().map(|why| format!("{why}: no failover is possible")));
+        if self.sentinels_empty {
+            lines.push("the nodes know more than the sentinels, which have no shards".to_owned());
+        }
+        for node in self.nodes().filter(|node| node.ahead == Some(true)) {
+            lines.push(format!("{} knows a newer topology than the sentinels", node.address));
+        }
+        let needs_recovery = !lines.is_empty() && self.has_sentinels();
+        lines.extend(self.dead_nodes().map(|node| format!("{} is down", node.address)));
+        if needs_recovery {
+            lines.push("if this lasts, `slotward cluster recover` shows a plan".to_owned());
+        }
+        for node in self.nodes() {
+            if let Some(count @ 1..) = node.rollback_files {
+                lines.push(format!(
+                    "{} keeps discarded data in {count} rollback file{}: see `slotward cluster rollback`",
+                    node.address,
+                    if count == 1 { "" } else { "s" }
+                ));
+            }
+        }
+        lines
+    }
+
     /// Whether every shard has a master that serves and replicas that could take its place.
     pub(crate) fn is_settled(&self) -> bool {
         self.unsettled().is_empty()
@@ -152,5 +254,43 @@ impl Report {
         let unassigned = self.unassigned.iter().filter(|node| node.met);
         whom.extend(unassigned.map(|node| format!("{} (it is in no shard)", node.address)));
         whom
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group(version: u64, down: &[bool]) -> Report {
+        let sentinel = |(index, down): (usize, &bool)| SentinelReport {
+            address: format!("s:{index}"),
+            down: *down,
+            voter: index < 3,
+        };
+        Report {
+            leader: Some("s:0".to_owned()),
+            version,
+            sentinels: down.iter().enumerate().map(sentinel).collect(),
+            shards: vec![ShardReport { state: "ok".to_owned(), ..ShardReport::default() }],
+            ..Report::default()
+        }
+    }
+
+    #[test]
+    fn a_quorum_is_a_leader_and_most_voters() {
+        assert_eq!(group(1, &[false, false, true]).problems(), [""; 0]);
+        assert_eq!(Report::default().no_quorum(), None, "a server without sentinels");
+        let lost = group(1, &[false, true, true, false, false]).no_quorum();
+        assert!(lost.unwrap().contains("1 of 3"), "learners do not count");
+        assert!(group(1, &[true, false, false]).no_quorum().unwrap().contains("no leader"));
+    }
+
+    #[test]
+    fn the_newest_topology_wins() {
+        let formed_anew = Report { shards: Vec::new(), ..group(99, &[false; 3]) };
+        let cut_off = group(8, &[false, true, true]);
+        let order =
+            [Report::default(), formed_anew, group(7, &[false; 3]), cut_off, group(8, &[false; 3])];
+        assert!(order.windows(2).all(|pair| pair[0].recency() < pair[1].recency()));
     }
 }

@@ -1,9 +1,12 @@
 //! Whom to ask how a cluster is: its nodes, which ask their sentinels, or the sentinels themselves.
 
-use std::time::Duration;
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 use clap::Args;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::report::Report;
@@ -15,6 +18,9 @@ use crate::cluster::PATIENCE;
 /// A node that stands still keeps an operator waiting only so long.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(1);
 
+/// How long to wait for further answers once one has shards.
+const GRACE: Duration = Duration::from_secs(1);
+
 /// Who is asked if nobody is named: what `slotward cluster up` starts.
 const DEFAULT: [&str; 4] =
     ["127.0.0.1:26379", "127.0.0.1:26380", "127.0.0.1:26381", "127.0.0.1:7000"];
@@ -22,7 +28,7 @@ const DEFAULT: [&str; 4] =
 /// Sentinels, where these are to be asked and not the nodes.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SentinelOptions {
-    /// Sentinels to ask, in place of the nodes of --cluster; the first that answers counts
+    /// Sentinels to ask, in place of the nodes of --cluster; the newest topology counts
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = HEADING)]
     sentinels: Vec<String>,
     /// The sentinels' password, if it is not that of --pass
@@ -72,8 +78,15 @@ pub(crate) struct Source {
     /// How nodes are spoken to.
     access: Access,
     sentinel_password: Option<String>,
-    /// Nodes or sentinels; the first that answers counts.
+    /// Nodes or sentinels.
     addresses: Vec<String>,
+}
+
+/// The status as one node or sentinel returned it.
+struct Answer {
+    address: String,
+    document: Value,
+    report: Report,
 }
 
 impl Source {
@@ -100,9 +113,91 @@ impl Source {
 
     /// The document, with what each node tells of itself.
     pub(super) fn whole_document(&self, patience: Duration) -> anyhow::Result<Value> {
-        let mut document = self.document(patience)?;
+        let mut document = self.newest_document(patience)?;
         figures::add(&mut document, &self.access, FIGURES_PATIENCE);
         Ok(document)
+    }
+
+    /// The report with the newest topology among all that answer within `timeout`.
+    ///
+    /// # Errors
+    /// When none does; says why for each.
+    pub(crate) fn newest_report(&self, timeout: Duration) -> anyhow::Result<Report> {
+        serde_json::from_value(self.newest_document(timeout)?).context("the status cannot be read")
+    }
+
+    /// The same source with the address that has the newest topology first.
+    pub(crate) fn newest_first(mut self, timeout: Duration) -> Source {
+        if self.addresses.len() > 1
+            && let Ok(newest) = self.newest(timeout)
+        {
+            self.addresses.sort_by_key(|address| *address != newest.address);
+        }
+        self
+    }
+
+    fn newest_document(&self, timeout: Duration) -> anyhow::Result<Value> {
+        let Answer { address, mut document, report } = self.newest(timeout)?;
+        if !report.shards.is_empty() {
+            return Ok(document);
+        }
+        // The cluster is new, or this sentinel has lost its folder. A node of an older version relays any one answer.
+        let sentinels = self.sentinels_of(&address, timeout).unwrap_or_default();
+        if let Ok(other) = self.at(&sentinels).newest(timeout)
+            && !other.report.shards.is_empty()
+        {
+            return Ok(other.document);
+        }
+        let registered = report.unassigned.iter().filter(|node| node.state == "online").take(1);
+        let registered = registered.map(|node| node.endpoint(self.access.speaks_tls()));
+        let ask = |node| bare::document(&self.access.through(vec![node])).ok();
+        let of_node = [address].into_iter().chain(registered).find_map(ask);
+        if let Some(of_node) = of_node.filter(|it| it["slots_assigned"] != 0) {
+            bare::add_shards(&mut document, of_node);
+        }
+        Ok(document)
+    }
+
+    /// The sentinels that the node at this address is configured with.
+    fn sentinels_of(&self, node: &str, timeout: Duration) -> Option<Vec<String>> {
+        let mut client = self.access.connect_for(node, timeout).ok()?;
+        let reply = client.call(&["CONFIG", "GET", "sentinels"]).ok()?;
+        Some(sentinel_addresses(reply.as_array()?.get(1)?.as_str()?).collect())
+    }
+
+    /// Asks all addresses at once. Of equally new answers, that of the first address counts.
+    fn newest(&self, timeout: Duration) -> anyhow::Result<Answer> {
+        let (sender, receiver) = mpsc::channel();
+        for (index, address) in self.addresses.iter().cloned().enumerate() {
+            let (source, sender) = (self.at(&[]), sender.clone());
+            let ask = move || {
+                let answer = source.ask(&address, timeout).and_then(|document| {
+                    let report = Report::deserialize(&document);
+                    let report = report.context("the status cannot be read")?;
+                    Ok(Answer { address, document, report })
+                });
+                // The receiver is gone if this answer is late.
+                let _ = sender.send((index, answer));
+            };
+            thread::Builder::new().spawn(ask).context("a thread to ask for the status")?;
+        }
+        drop(sender);
+        let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
+        // Each thread ends by its own timeouts.
+        while let Some((index, answer)) = match deadline {
+            Some(at) => receiver.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
+            None => receiver.recv().ok(),
+        } {
+            if answer.as_ref().is_ok_and(|answer| !answer.report.shards.is_empty()) {
+                deadline.get_or_insert_with(|| Instant::now() + GRACE);
+            }
+            results.push((index, answer));
+        }
+        results.sort_by_key(|(index, _)| *index);
+        let errors = results.iter().filter_map(|(_, answer)| answer.as_ref().err());
+        let failures: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+        let answers = results.into_iter().rev().filter_map(|(_, answer)| answer.ok());
+        answers.max_by_key(|answer| answer.report.recency()).ok_or_else(|| no_answer(&failures))
     }
 
     /// The document as a sentinel has it.
@@ -114,10 +209,7 @@ impl Source {
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        bail!(
-            "nobody tells how the cluster is: {}. --cluster HOST:PORT names a node of it",
-            failures.join("; ")
-        )
+        Err(no_answer(&failures))
     }
 
     /// Who is asked, one after the other.
@@ -172,6 +264,17 @@ impl Source {
             (outcome, _) => outcome,
         }
     }
+}
+
+fn no_answer(failures: &[String]) -> anyhow::Error {
+    let failures = failures.join("; ");
+    anyhow!("nobody tells how the cluster is: {failures}. --cluster HOST:PORT names a node of it")
+}
+
+/// Where clients reach the sentinels of a node's `sentinels` setting, whose entries are `HOST:PORT[@GRPC_PORT]`.
+pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> {
+    let address = |entry: &str| entry.split_once('@').map_or(entry, |(it, _)| it).to_owned();
+    setting.split_whitespace().map(address)
 }
 
 /// Whether this is an error reply that begins with one of these.

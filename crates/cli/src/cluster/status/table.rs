@@ -66,9 +66,8 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
 
 /// What does not fit into a cell.
 fn notes(report: &Report, now: u64) -> Vec<String> {
-    let nodes = || report.shards.iter().flat_map(|shard| &shard.members).chain(&report.unassigned);
     let mut lines = Vec::new();
-    for node in nodes() {
+    for node in report.nodes() {
         let Figures { link_error, silent, open_slots, .. } = &node.figures;
         if let Some(why) = link_error {
             lines.push(format!("{}: the link to its master is down: {why}", node.address));
@@ -84,11 +83,12 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
         lines.push(format!("slots {} go from {from} to {to}", slot_ranges(slots)));
     }
     lines.extend(report.shards.iter().filter_map(last_failover));
-    match nodes().filter_map(|node| node.figures.last_backup).max() {
+    match report.nodes().filter_map(|node| node.figures.last_backup).max() {
         Some(0) => lines.push("no backup since the nodes started".to_owned()),
         Some(at) => lines.push(format!("last backup: {} ago", duration(now.saturating_sub(at)))),
         None => {}
     }
+    lines.extend(report.problems());
     lines
 }
 
@@ -197,7 +197,7 @@ fn group(report: &Report) -> String {
         return "no sentinel answers: no master can be replaced, and nothing changed".to_owned();
     }
     if report.sentinels.is_empty() {
-        return "no sentinels".to_owned();
+        return report.no_quorum().unwrap_or_else(|| "no sentinels".to_owned());
     }
     let members: Vec<String> = report
         .sentinels
@@ -207,7 +207,10 @@ fn group(report: &Report) -> String {
             false => sentinel.address.clone(),
         })
         .collect();
-    let leader = report.leader.as_deref().unwrap_or("none");
+    let leader = match (&report.leader, report.no_quorum()) {
+        (Some(leader), None) => leader,
+        _ => "none",
+    };
     format!(
         "sentinels {}; leader {leader}, term {}, topology version {}",
         members.join(" "),
@@ -224,7 +227,7 @@ mod tests {
     fn a_status_becomes_a_table() {
         let json = r#"{"leader":"s:1","term":3,"version":9,"slots_assigned":5462,"another":1,
             "moves":[{"slots":[[7,9]],"from":"shard-1","to":"shard-2"}],
-            "sentinels":[{"address":"s:1","down":false},{"address":"s:2","down":true}],
+            "sentinels":[{"address":"s:1","down":false},{"address":"s:3","down":false},{"address":"s:2","down":true}],
             "unassigned":[{"id":"aa","address":"n:7009","state":"online","link":null,"offset":null,
               "lag":null,"serving":false,"lease_ms_left":0}],
             "shards":[{"name":"shard-1","state":"failing over","epoch":4,
@@ -234,7 +237,7 @@ mod tests {
               {"id":"fedcba9876543210","address":"n:7003","role":"replica","state":"online",
                "link":"up","offset":100,"lag":20,"serving":false,"lease_ms_left":0,"memory_bytes":1572864,
                "memory_limit_bytes":4294967296,"keys":12,"last_save":1000,"last_save_ok":true,
-               "last_backup":400,"link_error":null}],
+               "last_backup":400,"ahead":true,"rollback_files":2,"link_error":null}],
               "takeovers":[{"epoch":4,"from":"fedcba9876543210","to":"0123456789abcdef",
                "taken":70,"end":90,"lost_bytes":20,"exact":true}]}]}"#;
         let report: Report = serde_json::from_str(json).unwrap();
@@ -253,6 +256,9 @@ mod tests {
             "s:2 (down)",
             "1.5M of 4.0G",
             "60 min",
+            "shard-1 has no working master",
+            "n:7003 knows a newer topology than the sentinels",
+            "n:7003 keeps discarded data in 2 rollback files",
             "last backup: 70 min ago",
             "slots 7-9 go from shard-1 to shard-2",
             "shard-1: last failover, epoch 4, fedcba98 to 01234567: lost 20 bytes, offsets 70 to 90",
@@ -260,5 +266,10 @@ mod tests {
             assert!(text.contains(part), "{part:?} is missing:\n{text}");
         }
         assert!(!render(&report, false, 4600).contains("870 ms"), "only the wide table has leases");
+        for (exact, is_known) in [("true", true), ("false", false)] {
+            let json = json.replace(r#"20,"exact":true"#, &format!(r#"0,"exact":{exact}"#));
+            let text = render(&serde_json::from_str(&json).unwrap(), false, 4600);
+            assert_eq!(text.contains("nothing lost"), is_known, "{text}");
+        }
     }
 }
