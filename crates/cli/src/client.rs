@@ -194,7 +194,12 @@ impl Client {
                 read => break read,
             }
         };
-        match read.map_err(broken)? {
+        // A read timeout shows as "Resource temporarily unavailable".
+        let named = |error: std::io::Error| match error.kind() {
+            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
+            _ => error,
+        };
+        match read.map_err(named).map_err(broken)? {
             0 => Err(broken(ErrorKind::UnexpectedEof.into())),
             count => {
                 self.decoder.buffer_mut().extend_from_slice(&chunk[..count]);

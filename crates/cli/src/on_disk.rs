@@ -67,16 +67,25 @@ impl fmt::Display for Written {
 /// When a master cannot. A replica that cannot is named in the result (it gets the data from its master when it
 /// comes back), and so is a node that does not let us ask.
 pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<Written> {
+    write_until(access, shards, None)
+}
+
+/// The same, but a node that is still writing at the deadline has failed.
+pub(crate) fn write_until(
+    access: &Access,
+    shards: &[Shard],
+    deadline: Option<Instant>,
+) -> anyhow::Result<Written> {
     let (mut written, mut begun) = (Written::default(), Vec::new());
     for shard in shards {
         let mut master = Node::connect(access, &shard.master)?;
         let offset = master.offset()?;
-        let outcome = master.begin();
+        let outcome = master.begin(deadline);
         begun.extend(written.sort(true, master, outcome)?);
         for replica in &shard.replicas {
             match Node::connect(access, replica) {
                 Ok(mut replica) => {
-                    let outcome = replica.reach(offset).and_then(|()| replica.begin());
+                    let outcome = replica.reach(offset).and_then(|()| replica.begin(deadline));
                     begun.extend(written.sort(false, replica, outcome)?);
                 }
                 Err(error) => written.behind.push(behind(replica, &error)),
@@ -84,7 +93,7 @@ pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<Written
         }
     }
     for (is_master, mut node) in begun {
-        let outcome = node.finish();
+        let outcome = node.finish(deadline);
         if let Some((_, node)) = written.sort(is_master, node, outcome)? {
             match node.keeping {
                 Keeping::Nothing => written.without_files.push(node.address),
@@ -148,7 +157,7 @@ impl Node {
     }
 
     /// Has it write. One that is at it already began before the data were there: it is asked again.
-    fn begin(&mut self) -> anyhow::Result<()> {
+    fn begin(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         self.keeping = keeping(&mut self.client)?;
         let command = match self.keeping {
             Keeping::Log => "BGREWRITEAOF",
@@ -161,12 +170,12 @@ impl Node {
                 Err(ClientError::Refused(_, text)) if is_busy(&text) => thread::sleep(LOOK_AGAIN),
                 Err(error) => return Err(error.into()),
             }
-            stop::check()?;
+            may_wait(deadline)?;
         }
     }
 
-    /// Waits until it has written, as long as that takes.
-    fn finish(&mut self) -> anyhow::Result<()> {
+    /// Waits until it has written.
+    fn finish(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         let (busy, outcome) = match self.keeping {
             Keeping::Log => {
                 (["aof_rewrite_scheduled", "aof_rewrite_in_progress"], "aof_last_bgrewrite_status")
@@ -181,10 +190,20 @@ impl Node {
                 ensure!(outcome == "ok", "writing ended with '{outcome}'; its log says why");
                 return Ok(());
             }
-            stop::check()?;
+            may_wait(deadline)?;
             thread::sleep(LOOK_AGAIN);
         }
     }
+}
+
+/// Fails if the wait for a node's file has to end.
+fn may_wait(deadline: Option<Instant>) -> anyhow::Result<()> {
+    stop::check()?;
+    ensure!(
+        deadline.is_none_or(|deadline| Instant::now() < deadline),
+        "gave up waiting for its file to be written; INFO persistence shows when it is"
+    );
+    Ok(())
 }
 
 /// Whether a node refuses to write because it is writing.

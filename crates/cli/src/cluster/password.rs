@@ -200,7 +200,11 @@ impl Change<'_> {
                 client.call(command)?;
                 asked = Some(Instant::now());
             }
-            ensure!(Instant::now() < self.deadline, "gave up waiting for {node}");
+            ensure!(
+                Instant::now() < self.deadline,
+                "gave up waiting for {node} to take the change (--timeout-s). `slotward cluster doctor` says what is \
+                 wrong; then run this command again"
+            );
             thread::sleep(LOOK_AGAIN);
         }
     }

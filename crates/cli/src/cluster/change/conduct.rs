@@ -7,13 +7,14 @@ use std::process::{self, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use slotward_resp::Value;
+use anyhow::{Context, anyhow, bail, ensure};
 
 use super::super::form::{Place, ranges, serves};
 use super::super::nodes::{self, NodeLine};
+use super::super::process::wait_until;
 use super::super::progress::Progress;
 use super::plan::{Step, masters};
+use super::stall::{Stall, running_moves};
 use crate::access::{Access, field};
 use crate::{on_disk, stop};
 
@@ -27,6 +28,12 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const SAY_AFTER: Duration = Duration::from_secs(3);
 /// How long nodes may refuse: a failover may be under way.
 const REFUSALS: Duration = Duration::from_secs(15);
+/// A restart shows no progress until the node listens: it gets so many stall timeouts.
+const RESTART_STALLS: u32 = 10;
+
+/// What to do when a wait has failed.
+const ADVICE: &str = "`slotward cluster doctor` says what is wrong. Start the nodes that are down; if a shard stays \
+                      without a master, `slotward cluster recover` shows a plan. Then run this command again";
 
 /// How many parts of these steps are reported one by one.
 pub(super) fn parts(steps: &[Step]) -> usize {
@@ -45,12 +52,33 @@ fn has(line: &NodeLine, slot: u16) -> bool {
     line.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
 }
 
+/// The address of the node with this name and, if it is a replica, of its master.
+fn with_master(lines: &[NodeLine], name: &str) -> Vec<String> {
+    let Some(node) = lines.iter().find(|line| line.address == name) else {
+        return vec![name.to_owned()];
+    };
+    let master = lines.iter().filter(|line| node.master.as_ref() == Some(&line.id));
+    [node].into_iter().chain(master).map(|line| line.address.clone()).collect()
+}
+
+/// Something to wait for.
+struct Wait<'a> {
+    /// Completes "waiting for".
+    what: String,
+    /// The nodes whose work counts as progress.
+    nodes: &'a dyn Fn(&[NodeLine]) -> Vec<String>,
+    /// How long there may be no progress.
+    stall_timeout: Duration,
+}
+
 /// Who carries out steps.
 pub(super) struct Conductor<'a> {
     /// How the cluster is reached.
     pub(super) access: Access,
     /// When to give up.
     pub(super) deadline: Instant,
+    /// How long a step may make no progress.
+    pub(super) stall_timeout: Duration,
     /// Who is told.
     pub(super) progress: &'a Progress,
 }
@@ -78,28 +106,34 @@ impl Conductor<'_> {
         Ok(())
     }
 
-    /// Asks for something until it holds.
+    fn wait<'w>(&self, what: String, nodes: &'w dyn Fn(&[NodeLine]) -> Vec<String>) -> Wait<'w> {
+        Wait { what, nodes, stall_timeout: self.stall_timeout }
+    }
+
+    /// Asks for something until it holds, the deadline passes, or nothing makes progress.
     fn bring_about(
         &self,
-        what: &str,
+        wait: &Wait<'_>,
         mut holds: impl FnMut(&[NodeLine]) -> anyhow::Result<bool>,
         mut ask: impl FnMut(&[NodeLine]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut asked_at: Option<Instant> = None;
         let mut refused_since: Option<Instant> = None;
-        let begun = Instant::now();
+        let (begun, what) = (Instant::now(), &wait.what);
+        let (mut stall, mut seen) = (Stall::new(), Vec::new());
         loop {
             stop::check()?;
             if begun.elapsed() > SAY_AFTER {
                 self.progress.waiting(&format!("waiting for {what}"));
             }
             let outcome = self.access.nodes().and_then(|lines| {
-                if holds(&lines)? {
+                seen = lines;
+                if holds(&seen)? {
                     return Ok(true);
                 }
                 if asked_at.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
                     asked_at = Some(Instant::now());
-                    ask(&lines)?;
+                    ask(&seen)?;
                     refused_since = None;
                 }
                 Ok(false)
@@ -110,11 +144,22 @@ impl Conductor<'_> {
                 Err(error) => {
                     let since = *refused_since.get_or_insert_with(Instant::now);
                     if since.elapsed() > REFUSALS || Instant::now() > self.deadline {
-                        return Err(error.context(format!("waiting for {what}")));
+                        bail!("gave up waiting for {what}: {error:#}. {ADVICE}");
                     }
                 }
             }
-            ensure!(Instant::now() < self.deadline, "gave up waiting for {what}");
+            stall.probe(&self.access, &seen, wait.nodes);
+            let why = if Instant::now() >= self.deadline {
+                Some("the time is up (--timeout-s)".to_owned())
+            } else {
+                let seconds = stall.duration().as_secs();
+                (stall.duration() > wait.stall_timeout)
+                    .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
+            };
+            if let Some(why) = why {
+                let why = [vec![why], stall.failures].concat().join("; ");
+                bail!("gave up waiting for {what}: {why}. {ADVICE}");
+            }
             thread::sleep(LOOK_AGAIN);
         }
     }
@@ -147,7 +192,11 @@ impl Conductor<'_> {
             self.access.any()?.0.call(&["CLUSTER", "MEET", &host, &port.to_string()])?;
             Ok(())
         };
-        self.bring_about(&format!("{node} to join"), holds, ask)
+        self.bring_about(
+            &self.wait(format!("{node} to join"), &|lines| with_master(lines, node)),
+            holds,
+            ask,
+        )
     }
 
     fn follow(&self, node: &str, master: &str) -> anyhow::Result<()> {
@@ -160,7 +209,11 @@ impl Conductor<'_> {
             self.access.connect(node)?.call(&["CLUSTER", "REPLICATE", &master.id])?;
             Ok(())
         };
-        self.bring_about(&format!("{node} to follow {master}"), holds, ask)
+        self.bring_about(
+            &self.wait(format!("{node} to follow {master}"), &|lines| with_master(lines, node)),
+            holds,
+            ask,
+        )
     }
 
     fn shift(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
@@ -189,7 +242,7 @@ impl Conductor<'_> {
             let owner = masters(lines).find(|line| left.iter().any(|slot| has(line, *slot)));
             let owner = owner.context("some slots have no master")?;
             let mut client = self.access.connect(&owner.address)?;
-            if is_moving(&client.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?) {
+            if running_moves(&client.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?).next().is_some() {
                 return Ok(());
             }
             let mut command = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
@@ -200,7 +253,17 @@ impl Conductor<'_> {
             client.call(&command.iter().map(String::as_str).collect::<Vec<_>>())?;
             Ok(())
         };
-        self.bring_about(&format!("slots to arrive at {to}"), holds, ask)
+        let ends = |lines: &[NodeLine]| {
+            let owners = lines.iter().filter(|line| slots.iter().any(|slot| has(line, *slot)));
+            let ends = owners.cloned().chain(target(lines).ok()).map(|line| line.address);
+            ends.collect::<BTreeSet<String>>().into_iter().collect()
+        };
+        self.bring_about(&self.wait(format!("slots to arrive at {to}"), &ends), holds, ask).map_err(|error| {
+            if stop::is_asked() {
+                return error;
+            }
+            anyhow!("{error:#}. A move that has begun goes on; CLUSTER CANCELSLOTMIGRATIONS at its source ends it")
+        })
     }
 
     fn take_over(&self, node: &str, from: &str) -> anyhow::Result<()> {
@@ -214,7 +277,11 @@ impl Conductor<'_> {
             }
             Ok(())
         };
-        self.bring_about(&format!("{node} to take over"), holds, ask)
+        self.bring_about(
+            &self.wait(format!("{node} to take over"), &|lines| with_master(lines, node)),
+            holds,
+            ask,
+        )
     }
 
     fn forget(&mut self, node: &str) -> anyhow::Result<()> {
@@ -228,7 +295,7 @@ impl Conductor<'_> {
             self.access.any()?.0.call(&["CLUSTER", "FORGET", &gone])?;
             Ok(())
         };
-        self.bring_about(&format!("{node} to leave"), holds, ask)?;
+        self.bring_about(&self.wait(format!("{node} to leave"), &|_| Vec::new()), holds, ask)?;
         reset(&self.access, node);
         Ok(())
     }
@@ -239,15 +306,29 @@ impl Conductor<'_> {
             anyhow::Ok(field(&info, "run_id").map(str::to_owned))
         };
         let before = run().ok();
-        let status = process::Command::new("sh")
+        let mut shell = process::Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::null())
             .stdout(Stdio::from(io::stderr()))
-            .status()
+            .spawn()
             .context("no shell can be run")?;
+        if !wait_until(self.deadline, || !matches!(shell.try_wait(), Ok(None))) {
+            // It may have ended just now.
+            let _ = shell.kill().and_then(|()| shell.wait());
+            bail!(
+                "gave up waiting for the command for {node} (--timeout-s), and killed its shell: {command}. It has \
+                 to return once the node is started. See whether {node} runs, then run this command again"
+            );
+        }
+        let status = shell.wait().context("waiting for the shell")?;
         ensure!(status.success(), "the command for {node} failed ({status}): {command}");
         let holds = |_: &[NodeLine]| Ok(run().is_ok_and(|now| Some(now) != before));
-        self.bring_about(&format!("{node} to come back"), holds, |_| Ok(()))?;
+        let wait = Wait {
+            what: format!("{node} to come back"),
+            nodes: &|_| vec![node.to_owned()],
+            stall_timeout: self.stall_timeout.saturating_mul(RESTART_STALLS),
+        };
+        self.bring_about(&wait, holds, |_| Ok(()))?;
         self.settle()
     }
 
@@ -268,7 +349,7 @@ impl Conductor<'_> {
         shards.retain(|shard| {
             shard.slots.iter().any(|(first, last)| moved.range(first..=last).next().is_some())
         });
-        let warnings = match on_disk::write(&self.access, &shards) {
+        let warnings = match on_disk::write_until(&self.access, &shards, Some(self.deadline)) {
             Ok(written) => written.behind,
             Err(error) => vec![format!("{error:#}")],
         };
@@ -280,8 +361,15 @@ impl Conductor<'_> {
     pub(super) fn settle(&self) -> anyhow::Result<()> {
         for line in self.access.nodes()? {
             let serves = || serves(&mut self.access.connect(&line.address)?);
-            let what = format!("{} to serve", line.address);
-            self.bring_about(&what, |_| Ok(serves().unwrap_or(false)), |_| Ok(()))?;
+            // A node also waits for other shards' masters, which may be loading their files.
+            let nodes = |lines: &[NodeLine]| {
+                let mut nodes = BTreeSet::from_iter(with_master(lines, &line.address));
+                let failed = lines.iter().filter(|it| it.is("fail") && !it.slots.is_empty());
+                nodes.extend(failed.map(|it| it.address.clone()));
+                nodes.into_iter().collect()
+            };
+            let wait = self.wait(format!("{} to serve", line.address), &nodes);
+            self.bring_about(&wait, |_| Ok(serves().unwrap_or(false)), |_| Ok(()))?;
         }
         Ok(())
     }
@@ -299,16 +387,4 @@ pub(super) fn reset_if_alone(access: &Access, node: &str) {
     if told.is_ok_and(|text| nodes::parse(&text).len() == 1) {
         reset(access, node);
     }
-}
-
-/// Whether `CLUSTER GETSLOTMIGRATIONS` tells of a move that goes on.
-fn is_moving(reply: &Value) -> bool {
-    let goes_on = |report: &Value| {
-        let mut pairs = report.as_array().unwrap_or_default().chunks_exact(2);
-        pairs.any(|pair| {
-            pair[0].as_str() == Some("state")
-                && !matches!(pair[1].as_str(), Some("success" | "failed" | "cancelled"))
-        })
-    };
-    reply.as_array().unwrap_or_default().iter().any(goes_on)
 }

@@ -5,6 +5,7 @@
 mod conduct;
 mod plan;
 mod settings;
+mod stall;
 mod weigh;
 
 use std::str::FromStr;
@@ -39,6 +40,9 @@ pub(crate) struct Common {
     /// Give up after so many seconds
     #[arg(long, default_value_t = 3600)]
     timeout_s: u64,
+    /// Give up after so many seconds without progress
+    #[arg(long, default_value_t = 30)]
+    stall_timeout_s: u64,
 }
 
 /// By what slots are shared out.
@@ -267,10 +271,12 @@ impl Common {
         }
         let progress = Progress::new("Cluster", conduct::parts(&plan.steps));
         let deadline = Instant::now() + Duration::from_secs(self.timeout_s);
-        let mut conductor = Conductor { access: access.clone(), deadline, progress: &progress };
+        let stall_timeout = Duration::from_secs(self.stall_timeout_s);
+        let mut conductor =
+            Conductor { access: access.clone(), deadline, stall_timeout, progress: &progress };
         plan.steps.iter().try_for_each(|step| conductor.carry_out(step))?;
         if !plan.steps.is_empty() {
-            conductor.settle()?;
+            conductor.settle().context("all steps are done, but the cluster is not healthy")?;
             conductor.keep(&plan.steps)?;
         }
         progress.finish(if plan.steps.is_empty() { "Nothing to do." } else { "Done." });

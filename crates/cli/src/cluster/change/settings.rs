@@ -138,8 +138,14 @@ fn wait_for_all(access: &Access, common: &Common, version: i64) -> anyhow::Resul
     for node in nodes {
         progress.waiting(node);
         let mut client = access.connect(node)?;
+        let begun = Instant::now();
         while ask(&mut client, &[])?.version < version {
-            ensure!(Instant::now() < deadline, "{node} has not got the settings yet");
+            stop::check()?;
+            ensure!(
+                Instant::now() < deadline && begun.elapsed().as_secs() < common.stall_timeout_s,
+                "gave up waiting for {node} to get the settings. It gets them when it reaches its sentinels: \
+                 `slotward cluster doctor` says what is wrong"
+            );
             thread::sleep(LOOK_AGAIN);
         }
         progress.done(&format!("{node} has them"));

@@ -1,0 +1,175 @@
+//! Tells a wait that is slow from one that is stuck, by what the nodes involved report.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use slotward_resp::Value;
+
+use crate::access::{Access, field};
+use crate::client::ClientError;
+use crate::cluster::nodes::NodeLine;
+
+/// Between two probes of the nodes.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// For one answer to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Memory that grows by so much counts as progress: one large key moves no counter.
+const GROWTH_BYTES: u64 = 8 << 20;
+/// A move that starts over more often is stuck, however many keys it copies each time.
+const RESTARTS_MAX: u32 = 3;
+
+/// What a node reports of its work.
+#[derive(Debug, Clone, Copy, Default)]
+struct Activity {
+    /// It writes or loads a file, or takes part in a full synchronisation.
+    is_busy: bool,
+    /// Keys that its running slot moves have copied.
+    keys_moved: i64,
+    memory: u64,
+    /// How often that count has fallen back during this wait.
+    restarts: u32,
+}
+
+impl Activity {
+    fn ask(access: &Access, node: &str) -> Result<Activity, ClientError> {
+        let mut client = access.connect_for(node, PROBE_TIMEOUT)?;
+        let info = client.text(&["INFO"])?;
+        // Refused while it loads, and by other servers.
+        let moves = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap_or(Value::Null);
+        Ok(Activity::of(&info, &moves))
+    }
+
+    fn of(info: &str, moves: &Value) -> Activity {
+        const BUSY: [&str; 4] = [
+            "rdb_bgsave_in_progress",
+            "aof_rewrite_in_progress",
+            "loading",
+            "master_sync_in_progress",
+        ];
+        let mut replicas = (0..).map_while(|index| field(info, &format!("slave{index}")));
+        let keys = running_moves(moves).filter_map(|one| entry(one, "keys_done")?.as_integer());
+        Activity {
+            is_busy: BUSY.iter().any(|name| field(info, name) == Some("1"))
+                || replicas.any(|replica| !replica.contains("state=online")),
+            keys_moved: keys.sum(),
+            memory: field(info, "used_memory").and_then(|text| text.parse().ok()).unwrap_or(0),
+            restarts: 0,
+        }
+    }
+
+    /// Whether it has worked since `mark`, which is moved along.
+    fn advances(self, mark: &mut Activity) -> bool {
+        let has_grown = self.memory >= mark.memory.saturating_add(GROWTH_BYTES);
+        let restarts = mark.restarts + u32::from(self.keys_moved < mark.keys_moved);
+        let has_copied = self.keys_moved > mark.keys_moved && restarts <= RESTARTS_MAX;
+        let memory = if has_grown { self.memory } else { mark.memory };
+        *mark = Activity { memory, restarts, ..self };
+        self.is_busy || has_grown || has_copied
+    }
+}
+
+/// The moves in a reply of `CLUSTER GETSLOTMIGRATIONS` that have not ended.
+pub(super) fn running_moves(reply: &Value) -> impl Iterator<Item = &Value> {
+    reply.as_array().unwrap_or_default().iter().filter(|one| {
+        entry(one, "state").is_some_and(|state| {
+            !matches!(state.as_str(), Some("success" | "failed" | "cancelled"))
+        })
+    })
+}
+
+fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
+    let mut pairs = map.as_array()?.chunks_exact(2);
+    pairs.find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
+}
+
+/// Measures for how long a wait has made no progress.
+pub(super) struct Stall {
+    progressed: Instant,
+    probed: Instant,
+    marks: BTreeMap<String, Activity>,
+    /// Why nodes did not answer the last probe.
+    pub(super) failures: Vec<String>,
+}
+
+impl Stall {
+    /// A wait begins.
+    pub(super) fn new() -> Stall {
+        let now = Instant::now();
+        Stall { progressed: now, probed: now, marks: BTreeMap::new(), failures: Vec::new() }
+    }
+
+    /// Asks the nodes if that is due. Progress is that all of them answer, and that one of them or of their replicas works.
+    pub(super) fn probe(
+        &mut self,
+        access: &Access,
+        lines: &[NodeLine],
+        nodes: &dyn Fn(&[NodeLine]) -> Vec<String>,
+    ) {
+        if self.probed.elapsed() < PROBE_EVERY {
+            return;
+        }
+        self.failures.clear();
+        let mut has_worked = false;
+        let required = nodes(lines);
+        let masters = lines.iter().filter(|line| required.contains(&line.address));
+        let replicas =
+            masters.flat_map(|line| line.replicas(lines)).filter(|line| !line.is("fail"));
+        let replicas = replicas.map(|line| &line.address).filter(|node| !required.contains(node));
+        for node in required.iter().chain(replicas) {
+            match Activity::ask(access, node) {
+                Ok(now) => {
+                    has_worked |= now.advances(self.marks.entry(node.clone()).or_insert(now))
+                }
+                Err(error) if required.contains(node) => self.failures.push(error.to_string()),
+                Err(_) => {}
+            }
+        }
+        self.probed = Instant::now();
+        if has_worked && self.failures.is_empty() {
+            self.progressed = self.probed;
+        }
+    }
+
+    /// The time from the last progress to the last probe.
+    pub(super) fn duration(&self) -> Duration {
+        self.probed - self.progressed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn moves(state: &str, keys: i64) -> Value {
+        let bulk = |text: &str| Value::Bulk(text.as_bytes().to_vec());
+        let one = vec![bulk("state"), bulk(state), bulk("keys_done"), Value::Integer(keys)];
+        Value::Array(vec![Value::Array(one)])
+    }
+
+    #[test]
+    fn slow_work_is_progress() {
+        for (info, moves, want) in [
+            ("used_memory:2000\r\nslave0:state=online\r\n", moves("migrating", 5), false),
+            ("", moves("cancelled", 9), false),
+            ("", moves("migrating", 6), true),
+            ("rdb_bgsave_in_progress:1\r\n", moves("migrating", 5), true),
+            ("loading:1\r\n", Value::Null, true),
+            ("slave0:state=send_bulk\r\n", Value::Null, true),
+            ("used_memory:99000000\r\n", Value::Null, true),
+        ] {
+            let mut mark = Activity { keys_moved: 5, memory: 1000, ..Activity::default() };
+            assert_eq!(Activity::of(info, &moves).advances(&mut mark), want, "{info} {moves:?}");
+        }
+    }
+
+    #[test]
+    fn a_move_that_keeps_starting_over_is_stuck() {
+        let mut mark = Activity::default();
+        let mut attempt = || {
+            Activity::default().advances(&mut mark);
+            Activity::of("", &moves("migrating", 9)).advances(&mut mark)
+        };
+        assert!((0..=RESTARTS_MAX).all(|_| attempt()));
+        assert!(!attempt());
+    }
+}
