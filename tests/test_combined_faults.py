@@ -61,7 +61,7 @@ def pair(group):
 def hand_over(cluster, to):
     to.call("CLUSTER", "FAILOVER")
     eventually(lambda: to.info("replication")["role"] == "master", "the failover")
-    cluster.wait_healthy()
+    eventually(cluster.promotable, "the old master to follow")
 
 
 def in_sync_replicas(master):

@@ -132,9 +132,9 @@ fn mishap(world: &mut World, random: &mut Random) {
     let other = random.below(procs) as Proc;
     let is_node = world.nodes().contains(&proc);
     match random.below(25) {
-22 if is_node => world.copy_folder(proc),
-23 if is_node => world.restore_folder(proc, random.one_of(&[300, 900])),
-24 => world.fill_disk(proc, 500 + random.below(5_000)),
+        22 if is_node => world.copy_folder(proc),
+        23 if is_node => world.restore_folder(proc, random.one_of(&[300, 900])),
+        24 => world.fill_disk(proc, 500 + random.below(5_000)),
         0 | 1 => world.kill(proc),
         2 => world.power_off(proc),
         3..=6 if !world.alive(proc) => {

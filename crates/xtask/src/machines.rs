@@ -41,9 +41,12 @@ pub(crate) fn survey(sources: &[Text]) -> (String, Vec<String>) {
             let path = format!("{name}::{variant}");
             let product = sources.iter().filter(|source| !source.path.ends_with("tests.rs"));
             let users = product.filter(|source| uses(&source.text, &path, is_event));
-            let files: Vec<String> = users.filter_map(|source| Some(format!("`{}`", source.path.strip_prefix(shell)?))).collect();
+            let files: Vec<String> = users
+                .filter_map(|source| Some(format!("`{}`", source.path.strip_prefix(shell)?)))
+                .collect();
             if files.is_empty() {
-                missing.push(format!("{path} exists only in simulation: nothing in {shell} uses it"));
+                missing
+                    .push(format!("{path} exists only in simulation: nothing in {shell} uses it"));
             }
             let _ = writeln!(page, "| `{variant}` | {} |", files.join(", "));
         }
@@ -65,7 +68,8 @@ fn uses(text: &str, path: &str, constructs: bool) -> bool {
     code.lines().filter(|line| !line.trim_start().starts_with("//")).any(|line| {
         line.match_indices(path).any(|(at, _)| {
             let (before, after) = (&line[..at], &line[at + path.len()..]);
-            let is_pattern = after.contains("=>") || before.ends_with("let ") || before.contains("matches!(");
+            let is_pattern =
+                after.contains("=>") || before.ends_with("let ") || before.contains("matches!(");
             !after.starts_with(char::is_alphanumeric) && is_pattern != constructs
         })
     })
@@ -79,8 +83,14 @@ mod tests {
     fn an_event_that_the_product_only_matches_is_reported() {
         let text = |path: &str, text: &str| Text { path: path.to_owned(), text: text.to_owned() };
         let (_, missing) = survey(&[
-            text("crates/failover/src/moves/mod.rs", "pub enum MoveEvent {\n    Tick,\n    Replaced(Stages),\n}\n"),
-            text("crates/server/src/a.rs", "tell(MoveEvent::Tick);\nMoveEvent::Replaced(_) => {}\n"),
+            text(
+                "crates/failover/src/moves/mod.rs",
+                "pub enum MoveEvent {\n    Tick,\n    Replaced(Stages),\n}\n",
+            ),
+            text(
+                "crates/server/src/a.rs",
+                "tell(MoveEvent::Tick);\nMoveEvent::Replaced(_) => {}\n",
+            ),
             text("crates/sim/src/a.rs", "step(MoveEvent::Replaced(stages));\n"),
         ]);
         let reported = |path: &str| missing.iter().any(|line| line.starts_with(path));

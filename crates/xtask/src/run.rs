@@ -68,8 +68,8 @@ fn page() -> Result<(), String> {
 
 /// Writes the generated pages again: the tests that check them do it when told to.
 pub(crate) fn docs() -> Result<(), String> {
-let (page, _) = crate::machines::survey(&files("crates", &[".rs"])?);
-std::fs::write(root().join(crate::machines::PAGE), page).map_err(|error| error.to_string())?;
+    let (page, _) = crate::machines::survey(&files("crates", &[".rs"])?);
+    std::fs::write(root().join(crate::machines::PAGE), page).map_err(|error| error.to_string())?;
     let crates: Vec<String> = files("crates", &["docs.rs"])?
         .iter()
         .filter(|file| file.path.ends_with("/tests/docs.rs"))

@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::edges::{CRATES, check_manifest, crate_of};
 use crate::functions;
-use crate::{layers, machines};
 use crate::walk::{Text, files, root};
+use crate::{layers, machines};
 
 /// What crates below the line may not name, and why.
 const IMPURE: &[(&str, &str)] = &[
@@ -38,11 +38,11 @@ pub(crate) fn tidy() -> Result<(), String> {
         .chain(sources.iter().flat_map(purity))
         .collect();
     complaints.extend(unread_settings(&sources));
-let (page, missing) = machines::survey(&sources);
-complaints.extend(missing);
-if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
-complaints.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
-}
+    let (page, missing) = machines::survey(&sources);
+    complaints.extend(missing);
+    if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
+        complaints.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
+    }
     let rules = fs::read_to_string(root().join(RULES)).map_err(|e| format!("{RULES}: {e}"))?;
     complaints.extend(lost_places(&rules, &sources));
     let list = fs::read_to_string(root().join(functions::LIST)).unwrap_or_default();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use parking_lot::Mutex;
-use slotward_cluster::{OpenSlot, Route, SlotMap};
+use slotward_cluster::{OpenSlot, Route, SlotMap, SlotRanges};
 use slotward_commands::{CmdError, CommandId, Flags};
 use slotward_keyspace::{Db, Locked};
 use slotward_resp::Args;
@@ -31,7 +31,11 @@ pub(crate) enum Open {
 
 /// The slots that are moved by hand.
 #[derive(Debug, Default)]
-pub(crate) struct OpenSlots(Mutex<BTreeMap<Slot, (Open, Origin)>>);
+pub(crate) struct OpenSlots {
+    open: Mutex<BTreeMap<Slot, (Open, Origin)>>,
+    /// Slots of another shard that the last `DELSLOTS` here has named.
+    disowned: Mutex<SlotRanges>,
+}
 
 /// Where the state of a slot is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +46,7 @@ enum Origin {
 
 impl OpenSlots {
     fn get(&self, slot: Slot) -> Option<Open> {
-        self.0.lock().get(&slot).map(|(open, _)| *open)
+        self.open.lock().get(&slot).map(|(open, _)| *open)
     }
 
     /// Whether the slot is moved by hand.
@@ -50,15 +54,25 @@ impl OpenSlots {
         self.get(slot).is_some()
     }
 
+    /// Lets the next `ADDSLOTS` take these slots from their owner.
+    pub(crate) fn disown(&self, slots: &SlotRanges) {
+        *self.disowned.lock() = slots.clone();
+    }
+
+    /// Whether an `ADDSLOTS` may take these slots from their owner. It may once.
+    pub(crate) fn take_disowned(&self, slots: &SlotRanges) -> bool {
+        !slots.is_empty() && std::mem::take(&mut *self.disowned.lock()).includes(slots)
+    }
+
     /// Whether no slot is moved by hand.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.open.lock().is_empty()
     }
 
     /// What stands behind the node's own line in `CLUSTER NODES`.
     pub(crate) fn shown(&self) -> String {
         let mut text = String::new();
-        for (slot, (open, _)) in self.0.lock().iter() {
+        for (slot, (open, _)) in self.open.lock().iter() {
             let written = match open {
                 Open::Migrating(to) => write!(text, " [{slot}->-{to}]"),
                 Open::Importing(from) => write!(text, " [{slot}-<-{from}]"),
@@ -71,12 +85,14 @@ impl OpenSlots {
 
 /// Moves a slot by hand from now on, or (`None`) no more.
 pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
-    let mut slots = node.open_slots.0.lock();
+    let mut slots = node.open_slots.open.lock();
     match open {
         Some(open) if slots.get(&slot) == Some(&(open, Origin::Topology)) => None,
         Some(open) => slots.insert(slot, (open, Origin::ThisNode)),
         None => slots.remove(&slot),
     };
+    // `redis-cli --cluster fix` follows its `DELSLOTS` at the other nodes with a `SETSLOT`.
+    node.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
     let map = node.slot_map.load();
     let leaves = matches!(open, Some(Open::Migrating(_)));
     node.served.put(slot, map.is_mine(slot) && !leaves && !is_down(node, &map));
@@ -84,7 +100,7 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
 
 /// Publishes which slots are served here.
 pub(crate) fn publish(node: &Node, map: &SlotMap) {
-    let mut slots = node.open_slots.0.lock();
+    let mut slots = node.open_slots.open.lock();
     // Not by who may serve at this moment: a master that is confirmed anew goes on with what it does.
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use slotward_cluster::OpenSlot;
 use slotward_commands::CmdError;
-use slotward_keyspace::DbIndex;
+
 use slotward_types::{NodeId, Slot};
 
 use super::cluster::{needs_cluster, slot, text_error};
-use crate::cluster::control::ClusterChange;
+use crate::cluster::control::{ClusterChange, has_keys_in};
 use crate::cluster::open_slots::{self, Open};
 use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::node::Node;
@@ -131,11 +131,7 @@ async fn give_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(
     if owner.is_some_and(|shard| shard.master.node == to) {
         return Ok(());
     }
-    let has_keys = || {
-        (0..node.keyspace.databases())
-            .any(|db| node.keyspace.used_slots(DbIndex(db)).any(|used| used == slot))
-    };
-    if map.is_mine(slot) && has_keys() {
+    if map.is_mine(slot) && has_keys_in(node, slot) {
         return Err(text_error(format!(
             "ERR Can't assign hashslot {slot} to a different node while I still hold keys for this \
              hash slot."

@@ -30,7 +30,9 @@ impl World {
         let mut clone = self.member(proc);
         clone.incarnation.0 += 1;
         self.sentinels().all(|sentinel| match &self.procs[sentinel].machine {
-            Some(super::Machine::Sentinel(machine)) => machine.hears_other_run(self.local(sentinel), clone),
+            Some(super::Machine::Sentinel(machine)) => {
+                machine.hears_other_run(self.local(sentinel), clone)
+            }
             _ => false,
         })
     }

@@ -88,10 +88,10 @@ enum Machine {
 struct Disk {
     revoked: Revocations,
     state: NodeState,
-/// As it was when the folder was last copied.
-copy: NodeState,
-/// Rises with every start, whatever becomes of the folder: the server takes it from the clock.
-incarnation: u64,
+    /// As it was when the folder was last copied.
+    copy: NodeState,
+    /// Rises with every start, whatever becomes of the folder: the server takes it from the clock.
+    incarnation: u64,
     /// What is being written, in order.
     writing: VecDeque<Kept>,
     free_at: u64,

@@ -95,32 +95,41 @@ pub(super) fn known_host(topology: &Topology, host: &str, port: u16) -> Option<S
     known.find(|ip| topology.node_at(ip, port).is_some())
 }
 
-/// The shard that owns all these slots, if none of its members is left.
-fn lost_owner<'t>(view: &ChangeContext<'t>, slots: &SlotRanges) -> Option<&'t Shard> {
-    let owner = view.topology?.owner_of(slots.slots().next()?)?;
-    (owner.slots.includes(slots) && owner.is_lost(&super::health(view.node))).then_some(owner)
-}
-
-fn has_restarted(view: &ChangeContext<'_>, master: Member) -> bool {
-    view.topology
-        .and_then(|topology| topology.nodes.get(&master.node))
-        .is_some_and(|node| node.member() != master)
-}
-
-/// Slots of a lost shard are given up in the name of its master, as `redis-cli --cluster fix` needs it. The log refuses
-/// that for a master that has restarted; then they change their owner with the `ADDSLOTS` that follows.
+/// `DELSLOTS`. In Redis it makes a node forget any slot's owner, and `redis-cli --cluster fix` relies on that for slots
+/// of a lost shard and for those that are half moved. Such slots keep their owner until an `ADDSLOTS` here takes them.
 fn del_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
-    match lost_owner(view, &slots) {
-        Some(lost) if has_restarted(view, lost.master) => Ok(Plan::Done("OK".to_owned())),
-        lost => propose(Entry::DelSlots { node: lost.map_or(view.me, |lost| lost.master), slots }),
+    let owner = slots
+        .slots()
+        .next()
+        .zip(view.topology)
+        .and_then(|(first, topology)| topology.owner_of(first));
+    let foreign = owner
+        .filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&view.me.node));
+    let Some(owner) = foreign else { return propose(Entry::DelSlots { node: view.me, slots }) };
+    let is_lost = owner.is_lost(&super::health(view.node));
+    let run = view.topology.and_then(|topology| topology.nodes.get(&owner.master.node));
+    if is_lost && run.is_some_and(|run| run.member() == owner.master) {
+        return propose(Entry::DelSlots { node: owner.master, slots });
     }
+    let is_half_moved = |slot| view.node.open_slots.is_open(slot) || has_keys_in(view.node, slot);
+    if is_lost || (view.role != NodeRole::Replica && slots.slots().all(is_half_moved)) {
+        view.node.open_slots.disown(&slots);
+        return Ok(Plan::Done("OK".to_owned()));
+    }
+    propose(Entry::DelSlots { node: view.me, slots })
 }
 
 fn add_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
-    if lost_owner(view, &slots).is_some_and(|lost| has_restarted(view, lost.master)) {
+    if view.node.open_slots.take_disowned(&slots) {
         return propose(Entry::GiveSlots { by: view.me, slots, to: view.me.node });
     }
     propose(Entry::AddSlots { node: view.me, slots })
+}
+
+/// Whether the node holds keys of this slot, in any database.
+pub(crate) fn has_keys_in(node: &Node, slot: Slot) -> bool {
+    (0..node.keyspace.databases())
+        .any(|db| node.keyspace.next_used_slot(DbIndex(db), slot) == Some(slot))
 }
 
 /// With sentinels of an older version the state stays with this node.

@@ -45,6 +45,7 @@ use crate::platform::clock;
 use crate::services::clients::Client;
 use crate::services::pause::Paused;
 use agent::{Input, Parts};
+pub(crate) use changes::has_keys_in;
 pub(crate) use common::change_common;
 pub(crate) use consent::group_line;
 pub use join::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSeat};
