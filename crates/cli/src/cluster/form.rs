@@ -3,6 +3,8 @@
 //! Each step first looks at what is there and adds only what is missing, so that it can be
 //! repeated, and goes on where an interrupted one stopped.
 
+mod preflight;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
@@ -16,6 +18,7 @@ use super::nodes::{self, NodeLine};
 use super::placement;
 use super::process::{Instance, wait_until};
 use super::progress::Progress;
+use super::recover::guard::LOST_FOLDER;
 use super::status::Source;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
@@ -120,7 +123,7 @@ impl Forming<'_> {
     /// # Errors
     /// When a node or the sentinels refuse, or it takes too long.
     pub(crate) fn run(&self, progress: &Progress) -> anyhow::Result<()> {
-        self.check()?;
+        self.preflight(false)?;
         progress.waiting("assigning slots");
         self.persist(Self::assign_slots)?;
         progress.done("slots are assigned");
@@ -223,8 +226,7 @@ impl Forming<'_> {
     fn refuse_lost_slots(&self) -> anyhow::Result<()> {
         match lost_master(&self.nodes_by_id()?, &self.all_lines()?) {
             Some(address) => bail!(
-                "{address} has lost its folder, and no replica has the keys of its slots. Put the folder back, or form a \
-                 new cluster and restore a backup"
+                "{address} has lost its folder, and no replica has the keys of its slots. {LOST_FOLDER}"
             ),
             None => Ok(()),
         }
@@ -381,12 +383,12 @@ fn lost_master<'l>(running: &BTreeMap<String, String>, lines: &'l [NodeLine]) ->
 }
 
 /// Whether an error reply leaves open whether the change was made: whoever looks will see.
-fn is_uncertain(text: &str) -> bool {
+pub(super) fn is_uncertain(text: &str) -> bool {
     text.ends_with("the change may still come")
 }
 
 /// Whether an error reply asks to try again.
-fn is_temporary(text: &str) -> bool {
+pub(super) fn is_temporary(text: &str) -> bool {
     let code = text.split(' ').next().unwrap_or_default();
     matches!(code, "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOQUORUM" | "BUSY")
         // A node that has just started answers before its sentinels know it.

@@ -9,6 +9,8 @@ mod password;
 mod placement;
 pub(crate) mod process;
 pub(crate) mod progress;
+mod recover;
+mod rollback;
 pub(crate) mod status;
 mod up;
 
@@ -53,6 +55,10 @@ pub(crate) enum Command {
     Remove(Box<change::Remove>),
     /// Have a replica take over from its master, without losing anything
     Failover(Box<change::Failover>),
+    /// Get a cluster back that does not recover by itself; shows a plan and what it loses first
+    Recover(recover::Recover),
+    /// List, replay or delete the files in which nodes keep data that they had to discard
+    Rollback(Box<rollback::Rollback>),
     /// Show or change the settings that all nodes share
     Config(Box<change::Config>),
     /// Give a user another password: both are valid until all clients have the new one
@@ -139,6 +145,8 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
         Command::Add(options) => change::add(access, options),
         Command::Remove(options) => change::remove(access, options),
         Command::Failover(options) => change::failover(access, options),
+        Command::Recover(options) => recover::recover(access, options),
+        Command::Rollback(options) => rollback::rollback(access, options),
         Command::Config(options) => change::config(access, options),
         Command::Password(options) => password::password(access, options),
         Command::Upgrade(options) => change::upgrade(access, options),
@@ -237,6 +245,7 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
     let masters = usize::from(options.masters);
     let forming = form::Forming { access, nodes: &nodes, source, masters, deadline };
     if options.dry_run || options.json {
+        forming.preflight(options.dry_run)?;
         let missing = forming.missing()?;
         say(&if options.json { serde_json::to_string(&missing)? } else { missing.to_string() })?;
     }

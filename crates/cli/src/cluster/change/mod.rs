@@ -19,6 +19,7 @@ use super::form::Place;
 use super::nodes::NodeLine;
 use super::placement;
 use super::progress::Progress;
+use super::recover::guard::{self, LOST_FOLDER};
 use super::say;
 use crate::access::{Access, Shard};
 use crate::stop;
@@ -325,6 +326,7 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
 pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     stop::listen()?;
     let Add { common, sharing, node, master, replica_of } = options;
+    guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
     let mut begun = Vec::new();
     if let Some(old) = predecessor(access, &lines, &node)? {
@@ -373,7 +375,7 @@ fn predecessor(
     }
     ensure!(
         known.slots.is_empty(),
-        "{address} has lost its folder, and nobody has taken over its slots: put the folder back"
+        "{address} has lost its folder, and no replica has taken over its slots. {LOST_FOLDER}"
     );
     Ok(Some(known.id.clone()))
 }
@@ -390,6 +392,9 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
             say(&format!("{node} is not in the cluster."))?;
         }
         return common.run(access, &Plan::from(Vec::new()));
+    }
+    if guard::remove_lost_master(access, node, common.dry_run, common.json)? {
+        return Ok(());
     }
     let node = find(&lines, node)?;
     let mut plan = Plan::from(Vec::new());

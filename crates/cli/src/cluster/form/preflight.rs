@@ -1,0 +1,112 @@
+//! The checks before a cluster is formed: forming must not delete keys, or wait for a shard that is lost.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use slotward_resp::encode_command;
+use slotward_types::Slot;
+
+use super::{Forming, Place, wait_until};
+use crate::client::{Client, ClientError};
+use crate::cluster::recover::guard;
+
+/// Nodes that are started together with this command get so long before their shard counts as lost.
+const START_GRACE: Duration = Duration::from_secs(5);
+/// A node that has just started gets so long to learn its shard.
+const TOPOLOGY_GRACE: Duration = Duration::from_secs(2);
+/// Commands in one pipeline.
+const PIPELINE: usize = 1024;
+
+impl Forming<'_> {
+    /// Refuses what forming would damage or wait for in vain, and rebuilds a sentinel group that has lost its state.
+    ///
+    /// # Errors
+    /// When keys would be stranded, or the cluster needs `slotward cluster recover`.
+    pub(crate) fn preflight(&self, dry_run: bool) -> anyhow::Result<()> {
+        self.check()?;
+        let access = self.access.through(self.nodes.iter().map(Place::address).collect());
+        let begun = Instant::now();
+        if !dry_run {
+            self.persist(|forming| {
+                let answers = forming.ids();
+                if answers.is_err() && begun.elapsed() > START_GRACE {
+                    guard::rebuild_if_behind(&access, self.deadline, false)?;
+                    guard::refuse_lost_shard(&access)?;
+                }
+                answers.map(drop)
+            })?;
+        }
+        if guard::rebuild_if_behind(&access, self.deadline, dry_run)? && dry_run {
+            return Ok(());
+        }
+        guard::refuse_lost_shard(&access)?;
+        let mut outcome = Ok(());
+        wait_until(Instant::now() + TOPOLOGY_GRACE, || {
+            outcome = self.refuse_stranded_keys();
+            outcome.is_ok()
+        });
+        outcome
+    }
+
+    /// A node deletes or hides the keys of slots that it does not own, and a replica those that its master lacks.
+    fn refuse_stranded_keys(&self) -> anyhow::Result<()> {
+        let mut with_keys = Vec::new();
+        for (index, node) in self.nodes.iter().enumerate() {
+            let mut client = self.access.connect(&node.address())?;
+            if client.text(&["INFO", "keyspace"])?.contains("keys=") {
+                with_keys.push((index, node, client));
+            }
+        }
+        if with_keys.is_empty() {
+            return Ok(());
+        }
+        let (lines, assigned) = (self.all_lines()?, self.missing_slots()?);
+        let mut problems = Vec::new();
+        for (index, node, mut client) in with_keys {
+            let (id, address) = (self.id(node)?, node.address());
+            let in_shard = lines.iter().filter(|line| line.id == id).any(|line| {
+                !line.slots.is_empty()
+                    || line.master.is_some()
+                    || line.replicas(&lines).next().is_some()
+            });
+            if in_shard {
+                continue;
+            }
+            let Some((_, ranges)) = assigned.iter().find(|(owner, _)| *owner == index) else {
+                problems.push(format!("{address} holds keys and would become a replica"));
+                continue;
+            };
+            let gets =
+                |slot: &u16| ranges.iter().any(|(first, last)| (first..=last).contains(&slot));
+            let others: Vec<u16> = (0..Slot::COUNT).filter(|slot| !gets(slot)).collect();
+            let keys = count_keys(&mut client, &others)?;
+            if keys > 0 {
+                problems
+                    .push(format!("{address} holds {keys} keys in slots that it would not own"));
+            }
+        }
+        if !problems.is_empty() {
+            bail!(
+                "{}. Nothing was changed. If these nodes were a cluster, run `slotward cluster recover`; otherwise \
+                 form the cluster from empty nodes and import the keys",
+                problems.join("; ")
+            );
+        }
+        Ok(())
+    }
+}
+
+fn count_keys(client: &mut Client, slots: &[u16]) -> Result<i64, ClientError> {
+    let mut keys = 0;
+    for batch in slots.chunks(PIPELINE) {
+        let mut commands = Vec::new();
+        for slot in batch.iter().map(u16::to_string) {
+            encode_command(&mut commands, [&b"CLUSTER"[..], b"COUNTKEYSINSLOT", slot.as_bytes()]);
+        }
+        client.send(&commands)?;
+        for _ in batch {
+            keys += client.receive()?.as_integer().unwrap_or(0);
+        }
+    }
+    Ok(keys)
+}

@@ -1,0 +1,225 @@
+//! Carries out the steps of a recovery. Each change is requested until the status shows it, or its deadline passes.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+
+use super::plan::{Action, Heir, Recreation, Target, numbers};
+use super::survey::{self, Status, Survey, call};
+use crate::access::Access;
+use crate::client::ClientError;
+use crate::cluster::form::{Place, is_temporary, is_uncertain};
+use crate::cluster::process::wait_until;
+use crate::stop;
+
+/// For one change.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_millis(500);
+/// A promotion takes seconds, and a second request would start another.
+const TAKEOVER_RETRY: Duration = Duration::from_secs(10);
+/// How long a refusal that does not look temporary is retried: the status may lag behind the change.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Carries out one step and returns its result as a sentence.
+pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow::Result<String> {
+    let executor = Executor { access, contact: contact.to_owned() };
+    match action {
+        Action::Rebuild { node, .. } => rebuild(access, node),
+        Action::Promote { shard, node } => executor.promote(shard, node),
+        Action::Recreate(recreation) => executor.recreate(recreation),
+    }
+}
+
+/// Has a node found a new sentinel group, and waits until the other nodes accept it.
+pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
+    call(&mut access.connect_for(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
+        "the sentinel group was not rebuilt (its sentinels must be running; empty folders are fine)",
+    )?;
+    let mut survey = Survey::default();
+    wait_until(Instant::now() + TIMEOUT, || {
+        survey = Survey::take(access);
+        let joined = survey.stored.iter().all(|(_, stored)| stored.quorum && !stored.ahead);
+        stop::is_asked() || (joined && survey.has_quorum())
+    });
+    stop::check()?;
+    ensure!(survey.has_quorum(), "timed out waiting for a majority of the new sentinel group");
+    ensure!(!survey.is_ahead(), "timed out waiting for all nodes to accept the new sentinel group");
+    Ok("The sentinel group is rebuilt.".to_owned())
+}
+
+struct Executor<'a> {
+    access: &'a Access,
+    /// A node that returns the status.
+    contact: String,
+}
+
+impl Executor<'_> {
+    fn status(&self) -> anyhow::Result<Status> {
+        survey::status(self.access, [&self.contact].into_iter().chain(self.access.named()))
+    }
+
+    /// Repeats a request until the status shows its effect, and returns that status.
+    fn converge(
+        &self,
+        what: &str,
+        retry: Duration,
+        is_done: impl Fn(&Status) -> bool,
+        request: impl Fn(&Status) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Status> {
+        let begun = Instant::now();
+        let (mut next_request, mut last_error) = (begun, None);
+        while begun.elapsed() < TIMEOUT {
+            stop::check()?;
+            match self.status() {
+                Ok(status) if is_done(&status) => return Ok(status),
+                Ok(status) if Instant::now() >= next_request => {
+                    last_error = request(&status).err();
+                    next_request =
+                        Instant::now() + if last_error.is_some() { RETRY } else { retry };
+                    let is_final = last_error.as_ref().is_some_and(|error| !may_pass(error));
+                    if is_final && begun.elapsed() > REFUSAL_TIMEOUT {
+                        break;
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => last_error = Some(error),
+            }
+            thread::sleep(POLL);
+        }
+        Err(last_error.unwrap_or_else(|| anyhow!("timeout")).context(format!("cannot {what}")))
+    }
+
+    fn send(&self, status: &Status, node: &Target, words: &[&str]) -> anyhow::Result<()> {
+        let endpoint = status.node(&node.id).map(|node| node.endpoint(self.access));
+        self.access.connect(endpoint.as_ref().unwrap_or(&node.address))?.call(words)?;
+        Ok(())
+    }
+
+    fn promote(&self, name: &str, node: &Target) -> anyhow::Result<String> {
+        let before = self.status()?;
+        let shard = before.shard_of(&node.id).context("the node has left its shard")?;
+        let endpoint = before.node(&node.id).map(|node| node.endpoint(self.access));
+        let endpoint = endpoint.unwrap_or_default();
+        let after = self.converge(
+            &format!("promote {}", node.address),
+            TAKEOVER_RETRY,
+            |status| status.shard_of(&node.id).is_some_and(|shard| shard.serves()),
+            |_| call(&mut self.access.connect(&endpoint)?, &["SLOTWARD", "TAKEOVER"]).map(drop),
+        )?;
+        let now = after.shard_of(&node.id).expect("it serves");
+        let records = || now.takeovers.iter().filter(|record| record.epoch > shard.epoch);
+        let bytes: u64 = records().map(|record| record.lost_bytes).sum();
+        let loss = match (bytes, records().all(|record| record.exact)) {
+            (0, true) => "No writes were lost.".to_owned(),
+            (0, false) => "No loss is known, but the old master has not confirmed that.".to_owned(),
+            (_, true) => format!("{bytes} bytes of writes were lost."),
+            (_, false) => format!("At least {bytes} bytes of writes were lost."),
+        };
+        let master = after.node(&now.master).map_or(&node.address, |master| &master.address);
+        Ok(format!("{master} is the master of {name}. {loss}"))
+    }
+
+    fn recreate(&self, recreation: &Recreation) -> anyhow::Result<String> {
+        let Recreation { shard, heirs, replicas, forget } = recreation;
+        for node in heirs.iter().map(|heir| &heir.node).chain(replicas) {
+            self.meet(node)?;
+        }
+        if let (Some(heir), Some(dead)) = (heirs.first(), forget.last()) {
+            let slots = |status: &Status| {
+                status.shard_of(&dead.id).map(|shard| shard.slots.clone()).unwrap_or_default()
+            };
+            self.converge(
+                &format!("take the slots from {shard}"),
+                RETRY,
+                |status| slots(status).is_empty(),
+                |status| self.send_slots(status, &heir.node, "DELSLOTSRANGE", &slots(status)),
+            )?;
+            heirs.iter().try_for_each(|heir| self.assign(heir))?;
+            replicas.iter().try_for_each(|replica| self.replicate(replica, &heir.node))?;
+        }
+        for dead in forget {
+            self.converge(
+                &format!("forget node {}", dead.id),
+                RETRY,
+                |status| status.node(&dead.id).is_none(),
+                |status| {
+                    let peer = live_member(status, "").context("no node of the cluster runs")?;
+                    self.send(status, &peer, &["CLUSTER", "FORGET", &dead.id])
+                },
+            )?;
+        }
+        Ok(match heirs.is_empty() {
+            true => format!("The nodes of {shard} are forgotten."),
+            false => format!("The slots of {shard} are served again. Their keys are lost."),
+        })
+    }
+
+    /// The new node asks: its address may also be that of a dead node.
+    fn meet(&self, node: &Target) -> anyhow::Result<()> {
+        let has_joined = |status: &Status| {
+            let is_met = status.node(&node.id).is_some_and(|node| node.met && node.connected);
+            is_met || status.shard_of(&node.id).is_some()
+        };
+        let request = |status: &Status| {
+            let peer = live_member(status, &node.id).unwrap_or_else(|| node.clone());
+            let Place { host, port } = peer.address.parse().map_err(anyhow::Error::msg)?;
+            self.send(status, node, &["CLUSTER", "MEET", &host, &port.to_string()])
+        };
+        self.converge(&format!("add {}", node.address), RETRY, has_joined, request).map(drop)
+    }
+
+    fn assign(&self, Heir { node, slots }: &Heir) -> anyhow::Result<()> {
+        let what = format!("assign slots to {}", node.address);
+        let first = numbers(slots).next().unwrap_or_default();
+        let owns = |status: &Status| {
+            let shard = status.shard_of(&node.id);
+            shard.is_some_and(|shard| numbers(&shard.slots).any(|slot| slot == first))
+        };
+        let request = |status: &Status| self.send_slots(status, node, "ADDSLOTSRANGE", slots);
+        self.converge(&what, RETRY, owns, request)?;
+        let serves = |status: &Status| status.shard_of(&node.id).is_some_and(|it| it.serves());
+        self.converge(&what, RETRY, serves, |_| Ok(())).map(drop)
+    }
+
+    fn replicate(&self, node: &Target, master: &Target) -> anyhow::Result<()> {
+        self.converge(
+            &format!("make {} a replica", node.address),
+            RETRY,
+            |status| status.shard_of(&node.id).is_some(),
+            |status| self.send(status, node, &["CLUSTER", "REPLICATE", &master.id]),
+        )
+        .map(drop)
+    }
+
+    fn send_slots(
+        &self,
+        status: &Status,
+        node: &Target,
+        subcommand: &str,
+        slots: &[(u16, u16)],
+    ) -> anyhow::Result<()> {
+        let bounds = slots.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]);
+        let bounds: Vec<String> = bounds.collect();
+        let words = ["CLUSTER", subcommand].into_iter().chain(bounds.iter().map(String::as_str));
+        self.send(status, node, &words.collect::<Vec<_>>())
+    }
+}
+
+/// A connected member of a shard with slots, other than `except`.
+fn live_member(status: &Status, except: &str) -> Option<Target> {
+    let shards = status.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let mut members = shards.flat_map(|shard| &shard.members);
+    members.find(|node| node.connected && node.id != except).map(Target::from)
+}
+
+/// Whether a request that failed so is worth repeating until the deadline.
+fn may_pass(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ClientError::Refused(_, text)) => {
+            is_temporary(text) || is_uncertain(text) || text.contains("being moved")
+        }
+        other => other.is_some(),
+    }
+}

@@ -1,0 +1,177 @@
+//! `slotward cluster recover`: gets a cluster back that does not recover by itself.
+//!
+//! It takes a [survey], makes a [plan], shows what each step loses, and [executes](execute) the steps once they are confirmed.
+
+mod execute;
+pub(super) mod guard;
+mod plan;
+pub(super) mod survey;
+
+use std::io::{IsTerminal, Write};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use serde::Serialize;
+
+use super::say;
+use crate::access::Access;
+use plan::{Plan, Step};
+use survey::{Survey, Unreachable};
+
+/// Beyond `down-after-ms`: the time for an election or an automatic failover.
+const GRACE: Duration = Duration::from_secs(3);
+const GRACE_MAX: Duration = Duration::from_secs(20);
+/// The wait is so many times longer while the cluster is likely to change by itself.
+const IN_FLUX_FACTOR: u32 = 3;
+const POLL: Duration = Duration::from_millis(200);
+
+/// The options of `recover`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Recover {
+    /// Carry out the plan without asking
+    #[arg(long)]
+    yes: bool,
+    /// Print the steps and their results as one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+/// What `--json` prints.
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    /// Whether all shards serve at the end.
+    healthy: bool,
+    steps: Vec<Outcome>,
+    blocked: Vec<String>,
+    unreachable: Vec<Unreachable>,
+}
+
+#[derive(Debug, Serialize)]
+struct Outcome {
+    #[serde(flatten)]
+    step: Step,
+    /// `None` if it was not carried out.
+    result: Option<String>,
+}
+
+/// Plans a recovery and carries it out.
+pub(crate) fn recover(access: &Access, options: &Recover) -> anyhow::Result<()> {
+    ensure!(access.is_told(), "which cluster? --cluster HOST:PORT names a node of it");
+    let mut recovery = Recovery { access, options, report: Report::default() };
+    let outcome = recovery.run();
+    if options.json {
+        recovery.report.healthy = outcome.is_ok();
+        say(&serde_json::to_string(&recovery.report)?)?;
+    }
+    outcome
+}
+
+struct Recovery<'a> {
+    access: &'a Access,
+    options: &'a Recover,
+    report: Report,
+}
+
+impl Recovery<'_> {
+    fn run(&mut self) -> anyhow::Result<()> {
+        let (mut plan, mut contact) = settled_plan(self.access)?;
+        if plan.is_empty() {
+            return self.print("Nothing to recover.");
+        }
+        if plan.rebuilds() {
+            self.carry_out(&plan, &contact)?;
+            (plan, contact) = settled_plan(self.access)?;
+            ensure!(!plan.rebuilds(), "the new sentinel group does not work: see its logs");
+        }
+        if !plan.steps.is_empty() {
+            self.carry_out(&plan, &contact)?;
+            (plan, _) = settled_plan(self.access)?;
+        }
+        self.report.blocked.clone_from(&plan.blocked);
+        ensure!(plan.blocked.is_empty(), "{}", plan.blocked.join("; "));
+        ensure!(plan.steps.is_empty(), "more steps are needed: run this command again");
+        self.print("All shards serve.")
+    }
+
+    fn carry_out(&mut self, plan: &Plan, contact: &str) -> anyhow::Result<()> {
+        for Unreachable { error, .. } in &plan.unreachable {
+            self.print(&format!("Left out: {error}"))?;
+        }
+        for problem in &plan.blocked {
+            self.print(&format!("Not recoverable now: {problem}"))?;
+        }
+        self.report.unreachable.extend_from_slice(&plan.unreachable);
+        self.report.blocked.clone_from(&plan.blocked);
+        let first = self.report.steps.len();
+        for step in &plan.steps {
+            self.report.steps.push(Outcome { step: step.clone(), result: None });
+            self.print(&format!("{}. {step}", self.report.steps.len()))?;
+        }
+        if plan.rebuilds() {
+            self.print("Shards that are still down after that are planned next.")?;
+        }
+        if !self.options.yes {
+            confirm()?;
+            let now = plan::plan(&Survey::take(self.access));
+            ensure!(
+                now.actions().eq(plan.actions()),
+                "the cluster has changed meanwhile: run this command again"
+            );
+        }
+        for (index, action) in plan.actions().enumerate() {
+            let result = execute::execute(self.access, contact, action)?;
+            self.print(&result)?;
+            self.report.steps[first + index].result = Some(result);
+        }
+        Ok(())
+    }
+
+    /// With `--json`, the standard output has the document only.
+    fn print(&self, text: &str) -> anyhow::Result<()> {
+        if self.options.json {
+            note(text);
+            return Ok(());
+        }
+        say(text)
+    }
+}
+
+/// The plan once the cluster has had time to recover by itself, and a node that returns the status.
+fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
+    let begun = Instant::now();
+    loop {
+        let survey = Survey::take(access);
+        let best = survey.stored.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
+        let Some((contact, _)) = best else {
+            bail!("no node returns a topology: {}", survey.errors());
+        };
+        let plan = plan::plan(&survey);
+        let down_after = survey.status.as_ref().map_or(0, |status| status.timing.down_after_ms);
+        let grace = (GRACE + Duration::from_millis(down_after)).min(GRACE_MAX);
+        let grace = if plan.in_flux { grace * IN_FLUX_FACTOR } else { grace };
+        if plan.is_empty() || survey.is_ahead() || begun.elapsed() > grace {
+            return Ok((plan, contact.clone()));
+        }
+        thread::sleep(POLL);
+    }
+}
+
+fn confirm() -> anyhow::Result<()> {
+    ensure!(
+        std::io::stdin().is_terminal(),
+        "nothing was changed: add --yes to carry out this plan"
+    );
+    write!(std::io::stderr(), "Carry out this plan? Type 'yes': ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    ensure!(answer.trim() == "yes", "the plan was not carried out");
+    Ok(())
+}
+
+/// Prints a line that is not part of the result.
+pub(super) fn note(text: &str) {
+    // A closed stream is no reason to stop.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}

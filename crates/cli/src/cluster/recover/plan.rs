@@ -1,0 +1,335 @@
+//! From a survey to the steps of a recovery. No I/O happens here.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+use slotward_types::Slot;
+
+use super::survey::{Node, Probe, Ranges, Shard, Status, Survey, Unreachable};
+use crate::cluster::form::ranges;
+
+/// What answers, by address.
+pub(super) type Probes = BTreeMap<String, Probe>;
+
+/// A node that a step concerns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Target {
+    pub(super) id: String,
+    pub(super) address: String,
+}
+
+/// A master and the slots that it gets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Heir {
+    pub(super) node: Target,
+    pub(super) slots: Ranges,
+}
+
+/// A lost shard's slots go to other nodes, without keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Recreation {
+    pub(super) shard: String,
+    pub(super) heirs: Vec<Heir>,
+    /// Spare nodes that become replicas of the only heir.
+    pub(super) replicas: Vec<Target>,
+    /// The dead nodes, the master last.
+    pub(super) forget: Vec<Target>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub(super) enum Action {
+    Rebuild { node: String, version: u64 },
+    Promote { shard: String, node: Target },
+    Recreate(Recreation),
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Step {
+    #[serde(flatten)]
+    pub(super) action: Action,
+    /// What it loses, as a sentence.
+    pub(super) loses: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) steps: Vec<Step>,
+    /// Problems that no step solves, with advice.
+    pub(super) blocked: Vec<String>,
+    /// The nodes that a rebuild leaves out.
+    pub(super) unreachable: Vec<Unreachable>,
+    /// The cluster is likely to change by itself: a longer wait may save data.
+    pub(super) in_flux: bool,
+}
+
+impl Plan {
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty() && self.blocked.is_empty()
+    }
+
+    pub(super) fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.steps.iter().map(|step| &step.action)
+    }
+
+    pub(super) fn rebuilds(&self) -> bool {
+        self.actions().any(|action| matches!(action, Action::Rebuild { .. }))
+    }
+}
+
+impl From<&Node> for Target {
+    fn from(node: &Node) -> Target {
+        Target { id: node.id.clone(), address: node.address.clone() }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Action::Rebuild { node, version } => write!(
+                f,
+                "Rebuild the sentinel group from the topology of {node} (version {version})."
+            ),
+            Action::Promote { shard, node } => {
+                write!(f, "Promote {} to master of {shard}.", node.address)
+            }
+            Action::Recreate(Recreation { shard, heirs, replicas, forget }) => {
+                let heirs = heirs.iter().map(|Heir { node, slots }| {
+                    format!("{} gets {} slots", node.address, numbers(slots).count())
+                });
+                let replicas =
+                    replicas.iter().map(|node| format!("{} becomes its replica", node.address));
+                let forget = forget
+                    .iter()
+                    .map(|node| format!("node {:.8} ({}) is forgotten", node.id, node.address));
+                let parts: Vec<String> = heirs.chain(replicas).chain(forget).collect();
+                write!(f, "Give up {shard}, which has no live node: {}.", parts.join(", "))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\n   {}", self.action, self.loses)
+    }
+}
+
+pub(super) fn numbers(slots: &[(u16, u16)]) -> impl Iterator<Item = u16> {
+    slots.iter().flat_map(|(first, last)| *first..=*last)
+}
+
+/// The next steps. A rebuild stands alone: what follows depends on the new group's view.
+pub(super) fn plan(survey: &Survey) -> Plan {
+    let mut plan = Plan::default();
+    let Some((node, newest)) = survey.newest() else {
+        plan.blocked.push(format!("no node returns a topology: {}", survey.errors()));
+        return plan;
+    };
+    let is_newer = survey.is_newer(newest);
+    let is_blank = survey.status.as_ref().is_some_and(|status| status.shards.is_empty());
+    if !survey.has_quorum() || survey.is_ahead() || (is_newer && is_blank) {
+        let mut loses = "No keys are lost.".to_owned();
+        if !survey.unreachable.is_empty() {
+            loses.push_str(
+                " Changes of the topology that only unreachable nodes know are lost. Make sure that these \
+                 nodes and the missing sentinels are down, and not just cut off.",
+            );
+        }
+        let action = Action::Rebuild { node: node.clone(), version: newest.version };
+        plan.steps.push(Step { action, loses });
+        plan.unreachable.clone_from(&survey.unreachable);
+        return plan;
+    }
+    match &survey.status {
+        Some(status) if !is_newer => plan_shards(&mut plan, status, &survey.probes),
+        _ => {
+            plan.blocked.push("the sentinels return no current status: try again".to_owned());
+            plan.in_flux = true;
+        }
+    }
+    plan
+}
+
+fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
+    let mut lost = Vec::new();
+    for shard in status.shards.iter().filter(|shard| !shard.serves()) {
+        let name = &shard.name;
+        let is_loading = |node: &&Node| probes.get(&node.address).is_some_and(|it| it.loading);
+        let detached = shard.members.iter().find(|node| !node.connected && runs(node, probes));
+        let is_cluster = !shard.slots.is_empty() || shard.members.iter().any(|node| node.met);
+        plan.in_flux |= detached.is_some();
+        if let Some(node) = shard.members.iter().find(is_loading) {
+            plan.blocked.push(format!("{name}: {} is loading its data: wait for it", node.address));
+        } else if let Some(best) = best_copy(shard) {
+            // An automatic failover is possible.
+            plan.in_flux |= best.promotable && best.id != shard.master;
+            plan.steps.push(promotion(shard, best, detached));
+        } else if let Some(node) = detached {
+            plan.blocked.push(format!(
+                "{name}: {} runs but is not connected to the sentinels: restore the connection, or stop it",
+                node.address
+            ));
+        } else if !is_cluster {
+            plan.blocked.push(format!("{name}: no node of this group runs: start one"));
+        } else if shard.all_failed() {
+            lost.push(shard);
+        } else {
+            plan.blocked.push(format!("{name}: its nodes are not marked as failed yet: try again"));
+            plan.in_flux = true;
+        }
+    }
+    for step in recreations(status, probes, &lost) {
+        match step {
+            Ok(step) => plan.steps.push(step),
+            Err(problem) => plan.blocked.push(problem),
+        }
+    }
+}
+
+/// Whether what answers at this node's address may be this node.
+fn runs(node: &Node, probes: &Probes) -> bool {
+    let probe = probes.get(&node.address);
+    probe.is_some_and(|probe| probe.id.as_ref().is_none_or(|id| *id == node.id))
+}
+
+/// Whether a shard has slots and no live node.
+pub(super) fn is_lost(shard: &Shard, probes: &Probes) -> bool {
+    !shard.slots.is_empty()
+        && shard.all_failed()
+        && !shard.members.iter().any(|node| runs(node, probes))
+}
+
+/// Whether another node has this one's address, which means that its folder is gone.
+pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool {
+    let registered = status.nodes().filter(|other| other.address == node.address);
+    let answering = probes.get(&node.address).and_then(|probe| probe.id.as_ref());
+    registered
+        .filter(|other| other.connected)
+        .map(|other| &other.id)
+        .chain(answering)
+        .any(|id| *id != node.id)
+}
+
+/// The connected member with the newest data.
+fn best_copy(shard: &Shard) -> Option<&Node> {
+    let connected = shard.members.iter().rev().filter(|node| node.connected);
+    connected.max_by_key(|node| (node.history_epoch, node.offset, node.promotable))
+}
+
+fn promotion(shard: &Shard, best: &Node, detached: Option<&Node>) -> Step {
+    let absent = || shard.members.iter().filter(|node| !node.connected);
+    let offset = best.offset.unwrap_or(0);
+    let behind = absent()
+        .filter(|node| node.history_epoch >= best.history_epoch)
+        .filter_map(|node| node.offset?.checked_sub(offset))
+        .max();
+    let mut loses = match (absent().next(), behind) {
+        (None, _) => "No member has newer data.".to_owned(),
+        _ if offset == 0 => "It reports offset 0: all keys of the shard may be lost.".to_owned(),
+        (_, Some(bytes @ 1..)) => format!("At least {bytes} bytes of writes are lost."),
+        _ => "Writes that it has not received are lost; the sentinels know of none.".to_owned(),
+    };
+    if let Some(node) = detached {
+        let address = &node.address;
+        loses += &format!(" {address} runs without its sentinels and may have newer data.");
+    }
+    Step { action: Action::Promote { shard: shard.name.clone(), node: best.into() }, loses }
+}
+
+/// Empty nodes in no shard. One at the address of a member of a shard that is not `lost` is left for that shard.
+fn spares(status: &Status, probes: &Probes, lost: &[&Shard]) -> Vec<Target> {
+    let kept = status.shards.iter().filter(|shard| lost.iter().all(|it| it.name != shard.name));
+    let reserved: Vec<&String> =
+        kept.flat_map(|shard| &shard.members).map(|node| &node.address).collect();
+    let mut spares: Vec<Target> = Vec::new();
+    for (address, probe) in probes.iter().filter(|(_, probe)| probe.empty) {
+        let Some(id) = &probe.id else { continue };
+        let spare = match status.node(id) {
+            Some(node) if node.connected && status.shard_of(id).is_none() => node.into(),
+            None if probe.alone => Target { id: id.clone(), address: address.clone() },
+            _ => continue,
+        };
+        if !reserved.contains(&&spare.address) && spares.iter().all(|other| other.id != *id) {
+            spares.push(spare);
+        }
+    }
+    spares
+}
+
+/// For each lost shard, the step that re-creates it, or why there is none.
+pub(super) fn recreations(
+    status: &Status,
+    probes: &Probes,
+    lost: &[&Shard],
+) -> Vec<Result<Step, String>> {
+    // An interrupted recovery leaves a dead shard without slots, and slots without an owner.
+    let mut owned = vec![false; usize::from(Slot::COUNT)];
+    let all_slots = status.shards.iter().flat_map(|shard| numbers(&shard.slots));
+    all_slots.for_each(|slot| owned[usize::from(slot)] = true);
+    let mut unowned = ranges((0..Slot::COUNT).filter(|slot| !owned[usize::from(*slot)]));
+    let slots_of = |shard: &&Shard| match shard.slots.is_empty() {
+        true => std::mem::take(&mut unowned),
+        false => shard.slots.clone(),
+    };
+    let slots: Vec<Ranges> = lost.iter().map(slots_of).collect();
+
+    // The new members of each shard, the master first.
+    let mut teams = vec![Vec::new(); lost.len()];
+    let mut spares = spares(status, probes, lost);
+    let needy = || (0..lost.len()).filter(|index| !slots[*index].is_empty());
+    for index in needy() {
+        for member in &lost[index].members {
+            teams[index].extend(spares.extract_if(.., |spare| spare.address == member.address));
+        }
+    }
+    for spare in spares {
+        if let Some(index) = needy().min_by_key(|index| teams[*index].len()) {
+            teams[index].push(spare);
+        }
+    }
+    let all = lost.iter().zip(slots).zip(teams);
+    all.map(|((shard, slots), team)| recreation(status, shard, slots, team)).collect()
+}
+
+fn recreation(
+    status: &Status,
+    shard: &Shard,
+    slots: Ranges,
+    team: Vec<Target>,
+) -> Result<Step, String> {
+    let count = numbers(&slots).count();
+    let mut team = team.into_iter();
+    let heirs = match team.next() {
+        Some(node) => vec![Heir { node, slots }],
+        None => spread(status, &slots),
+    };
+    if heirs.is_empty() && count > 0 {
+        return Err(format!("{}: no node can take its slots: start an empty one", shard.name));
+    }
+    let loses = match count {
+        0 => "No keys are lost: it has no slots.".to_owned(),
+        _ => format!("All keys of its {count} slots are lost."),
+    };
+    let forget = shard.members.iter().rev().map(Target::from).collect();
+    let shard = shard.name.clone();
+    let action = Action::Recreate(Recreation { shard, heirs, replicas: team.collect(), forget });
+    Ok(Step { action, loses })
+}
+
+/// Equal parts for the masters that serve slots.
+fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<Heir> {
+    let serving = status.shards.iter().filter(|shard| shard.serves() && !shard.slots.is_empty());
+    let masters: Vec<&Node> = serving.filter_map(|shard| shard.members.first()).collect();
+    let slots: Vec<u16> = numbers(slots).collect();
+    let parts = slots.chunks(slots.len().div_ceil(masters.len().max(1)).max(1));
+    let heir = |(node, part): (&Node, &[u16])| Heir {
+        node: node.into(),
+        slots: ranges(part.iter().copied()),
+    };
+    masters.into_iter().zip(parts).map(heir).collect()
+}
+
+#[cfg(test)]
+mod tests;

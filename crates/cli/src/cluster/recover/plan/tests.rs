@@ -1,0 +1,148 @@
+//! Plans for surveys that are written down.
+
+use super::super::survey::Stored;
+use super::*;
+
+/// A node at `ID:1`: connected if it has an offset, else failed.
+fn node(id: &str, offset: Option<u64>) -> Node {
+    Node {
+        id: id.to_owned(),
+        address: format!("{id}:1"),
+        met: true,
+        state: if offset.is_some() { "online" } else { "failed" }.to_owned(),
+        connected: offset.is_some(),
+        history_epoch: Some(1),
+        offset: offset.or(Some(100)),
+        ..Node::default()
+    }
+}
+
+fn shard(slots: (u16, u16), members: Vec<Node>) -> Shard {
+    let master = members[0].id.clone();
+    let state = if members[0].connected { "ok" } else { "down" }.to_owned();
+    Shard { name: master.clone(), state, slots: vec![slots], master, members, ..Shard::default() }
+}
+
+fn stored(address: &str, version: u64, ahead: bool, quorum: bool) -> (String, Stored) {
+    (address.to_owned(), Stored { version, ahead, quorum, nodes: Vec::new() })
+}
+
+/// Two healthy shards, and one with these members and the slots 0 to 99.
+fn survey(members: Vec<Node>) -> Survey {
+    let shards = vec![
+        shard((0, 99), members),
+        shard((100, 199), vec![node("x", Some(1))]),
+        shard((200, 16383), vec![node("y", Some(1)), node("z", None)]),
+    ];
+    let status = Some(Status { version: 9, shards, ..Status::default() });
+    Survey { stored: vec![stored("x:1", 9, false, true)], status, ..Survey::default() }
+}
+
+fn lost() -> Survey {
+    survey(vec![node("a", None), node("b", None)])
+}
+
+fn answers(survey: &mut Survey, address: &str, id: &str, empty: bool) {
+    let probe = Probe { id: Some(id.to_owned()), loading: false, empty, alone: true };
+    survey.probes.insert(address.to_owned(), probe);
+}
+
+fn only_recreation(survey: &Survey) -> Recreation {
+    match &plan(survey).steps[..] {
+        [Step { action: Action::Recreate(recreation), .. }] => recreation.clone(),
+        steps => panic!("{steps:?}"),
+    }
+}
+
+fn heirs(recreation: &Recreation) -> Vec<(&str, Ranges)> {
+    recreation.heirs.iter().map(|heir| (heir.node.id.as_str(), heir.slots.clone())).collect()
+}
+
+fn ids(nodes: &[Target]) -> Vec<&str> {
+    nodes.iter().map(|node| node.id.as_str()).collect()
+}
+
+#[test]
+fn a_dead_replica_needs_no_recovery() {
+    assert!(plan(&survey(vec![node("a", Some(5)), node("b", None)])).is_empty());
+}
+
+#[test]
+fn the_group_is_rebuilt_from_the_newest_topology_before_anything_else() {
+    let mut survey = lost();
+    let mut rebuilt_from = |stored| {
+        survey.stored = stored;
+        match &plan(&survey).steps[..] {
+            [Step { action: Action::Rebuild { node, .. }, .. }] => Some(node.clone()),
+            _ => None,
+        }
+    };
+    let no_quorum = vec![stored("x:1", 7, false, false), stored("y:1", 8, false, false)];
+    assert_eq!(rebuilt_from(no_quorum).as_deref(), Some("y:1"));
+    let ahead = vec![stored("new:1", 9, false, true), stored("y:1", 8, true, true)];
+    assert_eq!(rebuilt_from(ahead).as_deref(), Some("y:1"));
+    let one_is_cut_off = vec![stored("x:1", 9, false, true), stored("y:1", 8, false, false)];
+    assert_eq!(rebuilt_from(one_is_cut_off), None);
+}
+
+#[test]
+fn an_outdated_status_is_not_acted_on() {
+    let mut survey = lost();
+    survey.stored = vec![stored("x:1", 10, false, true)];
+    let found = plan(&survey);
+    assert!(found.steps.is_empty() && found.in_flux && !found.is_empty());
+}
+
+#[test]
+fn the_newest_connected_copy_is_promoted() {
+    let older_history = Node { history_epoch: Some(0), ..node("d", Some(500)) };
+    let members = vec![node("a", None), node("b", Some(40)), node("c", Some(70)), older_history];
+    let found = plan(&survey(members));
+    assert_eq!(found.steps.len(), 1);
+    assert_eq!(
+        found.steps[0].to_string(),
+        "Promote c:1 to master of a.\n   At least 30 bytes of writes are lost."
+    );
+}
+
+#[test]
+fn a_member_that_runs_or_loads_is_not_given_up() {
+    let mut running = lost();
+    answers(&mut running, "b:1", "b", false);
+    let mut loading = survey(vec![node("a", None), node("b", Some(1))]);
+    loading.probes.insert("a:1".to_owned(), Probe { loading: true, ..Probe::default() });
+    let suspected = survey(vec![Node { state: "suspected".to_owned(), ..node("a", None) }]);
+    for survey in [running, loading, suspected] {
+        let found = plan(&survey);
+        assert!(found.steps.is_empty() && found.blocked.len() == 1, "{found:?}");
+    }
+}
+
+#[test]
+fn a_lost_shard_goes_to_the_spare_at_its_masters_address() {
+    let mut survey = lost();
+    answers(&mut survey, "0:1", "elsewhere", true);
+    answers(&mut survey, "a:1", "new-a", true);
+    answers(&mut survey, "b:1", "has-keys", false);
+    answers(&mut survey, "z:1", "new-z", true);
+    let found = only_recreation(&survey);
+    assert_eq!(heirs(&found), [("new-a", vec![(0, 99)])]);
+    assert_eq!(ids(&found.replicas), ["elsewhere"]);
+    assert_eq!(ids(&found.forget), ["b", "a"]);
+}
+
+#[test]
+fn without_spares_its_slots_are_spread() {
+    let mut survey = lost();
+    let wanted = [("x", vec![(0, 49)]), ("y", vec![(50, 99)])];
+    assert_eq!(heirs(&only_recreation(&survey)), wanted);
+    survey.status.as_mut().unwrap().shards[0].slots.clear();
+    assert_eq!(heirs(&only_recreation(&survey)), wanted, "after an interrupted run");
+}
+
+#[test]
+fn a_plain_group_without_nodes_is_reported() {
+    let mut survey = survey(vec![Node { met: false, ..node("a", None) }]);
+    survey.status.as_mut().unwrap().shards[0].slots.clear();
+    assert_eq!(plan(&survey).blocked, ["a: no node of this group runs: start one"]);
+}

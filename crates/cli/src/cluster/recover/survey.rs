@@ -1,0 +1,328 @@
+//! The facts that a recovery is planned from: each node's stored topology, the sentinels' status, and what answers at the
+//! addresses of nodes that are down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use serde::{Deserialize, Serialize};
+use slotward_resp::Value;
+
+use crate::access::{Access, field};
+use crate::client::{Client, ClientError};
+use crate::cluster::nodes;
+
+/// A node that takes longer for a local command counts as down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Nodes that are asked at the same time.
+const CONCURRENCY: usize = 64;
+
+/// Slots, as first and last.
+pub(super) type Ranges = Vec<(u16, u16)>;
+
+/// The reply to `SLOTWARD TOPOLOGY`.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(super) struct Stored {
+    pub(super) version: u64,
+    /// The node's sentinels know less than it does.
+    pub(super) ahead: bool,
+    pub(super) quorum: bool,
+    pub(super) nodes: Vec<Node>,
+}
+
+/// The fields of `SLOTWARD STATUS` that a recovery needs.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(super) struct Status {
+    pub(super) version: u64,
+    pub(super) timing: Timing,
+    pub(super) shards: Vec<Shard>,
+    pub(super) unassigned: Vec<Node>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(super) struct Timing {
+    pub(super) down_after_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(super) struct Shard {
+    pub(super) name: String,
+    pub(super) epoch: u64,
+    pub(super) state: String,
+    pub(super) slots: Ranges,
+    /// The master's id.
+    pub(super) master: String,
+    /// The master first.
+    pub(super) members: Vec<Node>,
+    #[serde(default)]
+    pub(super) takeovers: Vec<Takeover>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Takeover {
+    pub(super) epoch: u64,
+    pub(super) lost_bytes: u64,
+    pub(super) exact: bool,
+}
+
+/// A node of the status. A stored topology has only ids and addresses.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Node {
+    pub(super) id: String,
+    pub(super) address: String,
+    pub(super) tls_port: Option<u16>,
+    pub(super) met: bool,
+    pub(super) state: String,
+    pub(super) connected: bool,
+    pub(super) promotable: bool,
+    pub(super) history_epoch: Option<u64>,
+    pub(super) offset: Option<u64>,
+}
+
+impl Node {
+    /// Where this command connects to it.
+    pub(super) fn endpoint(&self, access: &Access) -> String {
+        match (self.tls_port, self.address.rsplit_once(':')) {
+            (Some(port @ 1..), Some((host, _))) if access.speaks_tls() => format!("{host}:{port}"),
+            _ => self.address.clone(),
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn serves(&self) -> bool {
+        self.state == "ok"
+    }
+
+    pub(super) fn all_failed(&self) -> bool {
+        self.members.iter().all(|member| member.state == "failed" && !member.connected)
+    }
+}
+
+impl Status {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.shards.iter().flat_map(|shard| &shard.members).chain(&self.unassigned)
+    }
+
+    pub(super) fn node(&self, id: &str) -> Option<&Node> {
+        self.nodes().find(|node| node.id == id)
+    }
+
+    pub(super) fn shard_of(&self, id: &str) -> Option<&Shard> {
+        self.shards.iter().find(|shard| shard.members.iter().any(|member| member.id == id))
+    }
+}
+
+/// What answers at an address.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Probe {
+    /// Its id; `None` if it is no cluster node or refuses to say.
+    pub(super) id: Option<String>,
+    pub(super) loading: bool,
+    /// It has no keys and no slots, and is no replica.
+    pub(super) empty: bool,
+    /// It knows no other node.
+    pub(super) alone: bool,
+}
+
+/// A node that could not be asked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Unreachable {
+    pub(crate) address: String,
+    pub(crate) error: String,
+}
+
+/// All facts at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The nodes that have a topology, with their addresses.
+    pub(super) stored: Vec<(String, Stored)>,
+    pub(super) unreachable: Vec<Unreachable>,
+    pub(super) status: Option<Status>,
+    /// By address. Addresses where nothing answers are missing.
+    pub(super) probes: BTreeMap<String, Probe>,
+}
+
+impl Survey {
+    /// Asks the named nodes and all that they know.
+    pub(super) fn take(access: &Access) -> Survey {
+        let mut survey = Survey::discover(access);
+        let mut order: Vec<_> = survey.stored.iter().collect();
+        order.sort_by_key(|(_, stored)| std::cmp::Reverse((stored.quorum, stored.version)));
+        survey.status = status(access, order.iter().take(3).map(|(address, _)| address)).ok();
+        survey.probes = survey.status.iter().flat_map(|status| probes(access, status)).collect();
+        survey
+    }
+
+    /// Only the stored topologies.
+    fn discover(access: &Access) -> Survey {
+        let mut survey = Survey::default();
+        let mut next = access.named().to_vec();
+        let mut seen: BTreeSet<String> = next.iter().cloned().collect();
+        let mut ids = BTreeSet::new();
+        while !next.is_empty() {
+            let answers = in_parallel(&next, |address| stored(access, address));
+            for (address, answer) in std::mem::take(&mut next).into_iter().zip(answers) {
+                let answer = answer.and_then(|stored| {
+                    // The address may have gone to a node of another cluster.
+                    let related = stored.nodes.iter().any(|node| ids.contains(&node.id));
+                    let named = access.named().contains(&address);
+                    ensure!(related || named, "{address} is not a node of this cluster any more");
+                    Ok(stored)
+                });
+                match answer {
+                    Ok(stored) => {
+                        ids.extend(stored.nodes.iter().map(|node| node.id.clone()));
+                        let endpoints = stored.nodes.iter().map(|node| node.endpoint(access));
+                        next.extend(endpoints.filter(|address| seen.insert(address.clone())));
+                        survey.stored.push((address, stored));
+                    }
+                    Err(error) => {
+                        let error = format!("{error:#}");
+                        survey.unreachable.push(Unreachable { address, error });
+                    }
+                }
+            }
+        }
+        survey
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.stored.iter().any(|(_, stored)| stored.quorum)
+    }
+
+    pub(super) fn is_ahead(&self) -> bool {
+        self.stored.iter().any(|(_, stored)| stored.ahead)
+    }
+
+    /// Whether this topology is newer than the sentinels'. That shows before the node reports `ahead`.
+    pub(super) fn is_newer(&self, stored: &Stored) -> bool {
+        self.status.as_ref().is_some_and(|status| stored.version > status.version)
+    }
+
+    /// The node that knows most; the first of equals. Versions of a group that started from nothing do not count.
+    pub(super) fn newest(&self) -> Option<&(String, Stored)> {
+        let rank = |stored: &Stored| (stored.ahead || self.is_newer(stored), stored.version);
+        self.stored.iter().rev().max_by_key(|(_, stored)| rank(stored))
+    }
+
+    /// Why nodes could not be asked.
+    pub(super) fn errors(&self) -> String {
+        let errors: Vec<&str> = self.unreachable.iter().map(|node| node.error.as_str()).collect();
+        errors.join("; ")
+    }
+}
+
+/// The addresses of the named nodes and all that they know.
+pub(crate) fn addresses(access: &Access) -> Vec<String> {
+    let Survey { stored, unreachable, .. } = Survey::discover(access);
+    let stored = stored.into_iter().map(|(address, _)| address);
+    stored.chain(unreachable.into_iter().map(|node| node.address)).collect()
+}
+
+/// Calls `ask` for all addresses, so that their timeouts do not add up.
+pub(crate) fn in_parallel<T: Send>(addresses: &[String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
+    let batch = |batch: &[String]| {
+        thread::scope(|scope| {
+            let threads: Vec<_> = batch.iter().map(|one| scope.spawn(|| ask(one))).collect();
+            threads.into_iter().map(|one| one.join().expect("no panic")).collect::<Vec<_>>()
+        })
+    };
+    addresses.chunks(CONCURRENCY).flat_map(batch).collect()
+}
+
+/// Connects for commands that may take long, but gives up early on a frozen node.
+pub(crate) fn connect(access: &Access, address: &str) -> Result<Client, ClientError> {
+    match access.connect_for(address, PROBE_TIMEOUT)?.call(&["PING"]) {
+        Ok(_) | Err(ClientError::Refused(..)) => access.connect(address),
+        Err(error) => Err(error),
+    }
+}
+
+/// Sends a command that older versions do not have.
+pub(crate) fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
+    client.call(words).map_err(|error| match error {
+        ClientError::Refused(address, text) if text.to_lowercase().starts_with("err unknown") => {
+            let command = words[..2].join(" ");
+            anyhow!("{address} does not support {command}: upgrade it to this version of Slotward")
+        }
+        error => error.into(),
+    })
+}
+
+/// The topology that a node has accepted from its sentinels.
+pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<Stored> {
+    let mut client = connect(access, address)?;
+    let reply = call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
+    let json = reply.as_bytes().with_context(|| format!("{address} has no topology"))?;
+    let stored: Stored = serde_json::from_slice(json)
+        .with_context(|| format!("the topology of {address} cannot be read"))?;
+    if !stored.quorum
+        && stored.nodes.len() <= 1
+        && let Err(ClientError::Refused(_, text)) = client.call(&["SLOTWARD", "STATUS"])
+        && text.contains("has no sentinels")
+    {
+        bail!("{address} has no sentinels");
+    }
+    Ok(stored)
+}
+
+/// The status from the first of these nodes that returns one.
+pub(super) fn status<'a>(
+    access: &Access,
+    addresses: impl IntoIterator<Item = &'a String>,
+) -> anyhow::Result<Status> {
+    let ask = |address: &str| {
+        let json = connect(access, address)?.text(&["SLOTWARD", "STATUS"])?;
+        serde_json::from_str(&json).context("the status cannot be read")
+    };
+    let mut outcome = Err(anyhow!("no node was asked"));
+    for address in addresses {
+        outcome = ask(address);
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome
+}
+
+/// If shards are down: what answers at their members' addresses, and at those of possible spare nodes.
+pub(super) fn probes(access: &Access, status: &Status) -> BTreeMap<String, Probe> {
+    let down = status.shards.iter().filter(|shard| !shard.serves());
+    let members: Vec<&Node> = down.flat_map(|shard| &shard.members).collect();
+    if members.is_empty() {
+        return BTreeMap::new();
+    }
+    let mut endpoints: BTreeMap<String, String> =
+        access.named().iter().map(|address| (address.clone(), address.clone())).collect();
+    let nodes = members.into_iter().chain(&status.unassigned);
+    endpoints.extend(nodes.map(|node| (node.address.clone(), node.endpoint(access))));
+    let (addresses, endpoints): (Vec<_>, Vec<_>) = endpoints.into_iter().unzip();
+    let answers = in_parallel(&endpoints, |endpoint| match probe(access, endpoint) {
+        Ok(probe) => Some(probe),
+        Err(ClientError::Refused(_, text)) => {
+            Some(Probe { loading: text.starts_with("LOADING"), ..Probe::default() })
+        }
+        Err(_) => None,
+    });
+    addresses.into_iter().zip(answers).filter_map(|(at, probe)| Some((at, probe?))).collect()
+}
+
+fn probe(access: &Access, address: &str) -> Result<Probe, ClientError> {
+    let mut client = access.connect_for(address, PROBE_TIMEOUT)?;
+    let loading = field(&client.text(&["INFO", "persistence"])?, "loading") == Some("1");
+    if loading {
+        return Ok(Probe { loading, ..Probe::default() });
+    }
+    let has_keys = client.text(&["INFO", "keyspace"])?.contains("keys=");
+    let lines = nodes::parse(&client.text(&["CLUSTER", "NODES"])?);
+    let me = lines.iter().find(|line| line.is("myself"));
+    Ok(Probe {
+        id: me.map(|me| me.id.clone()),
+        loading,
+        empty: !has_keys && me.is_some_and(|me| me.slots.is_empty() && me.master.is_none()),
+        alone: lines.len() == 1,
+    })
+}

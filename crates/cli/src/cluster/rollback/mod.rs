@@ -1,0 +1,225 @@
+//! `slotward cluster rollback`: lists, replays and deletes the files in which nodes keep data that they had to discard.
+
+mod replay;
+mod router;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Cursor, Read};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use comfy_table::{Table, presets};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::recover::note;
+use super::recover::survey::{self, Unreachable, call};
+use super::say;
+use crate::access::{Access, field};
+use crate::client::Client;
+use replay::Format;
+use router::Router;
+
+/// The options of `rollback`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Rollback {
+    /// Send a file to the present masters: its name, HOST:PORT/NAME, or a local path
+    #[arg(long, value_name = "FILE", group = "action")]
+    replay: Option<String>,
+    /// Delete a file from its node: its name, or HOST:PORT/NAME
+    #[arg(long, value_name = "NAME", group = "action")]
+    delete: Option<String>,
+    /// Overwrite existing keys with those of an .rdb file
+    #[arg(long, requires = "replay", conflicts_with = "delete")]
+    replace: bool,
+    /// Check the file and show what would be done, and change nothing
+    #[arg(long, requires = "action")]
+    dry_run: bool,
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+}
+
+/// An entry of `SLOTWARD ROLLBACK LIST`, and the node that has it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Listed {
+    #[serde(default)]
+    node: String,
+    name: String,
+    bytes: u64,
+    created_ms: i64,
+    reason: String,
+}
+
+/// The files of all nodes, oldest first.
+#[derive(Debug, Default, Serialize)]
+struct Listing {
+    files: Vec<Listed>,
+    unreachable: Vec<Unreachable>,
+}
+
+/// Lists, replays or deletes.
+pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    ensure!(access.is_told(), "which cluster? --cluster HOST:PORT names a node of it");
+    if let Some(name) = &options.replay {
+        return replay_file(access, name, options);
+    }
+    let listing = Listing::take(access)?;
+    if let Some(name) = &options.delete {
+        let Listed { node, name, .. } = listing.find(name)?;
+        if !options.dry_run {
+            call(&mut access.connect(node)?, &["SLOTWARD", "ROLLBACK", "DELETE", name])?;
+        }
+        return say(&match (options.json, options.dry_run) {
+            (true, _) => {
+                json!({"node": node, "name": name, "deleted": !options.dry_run}).to_string()
+            }
+            (_, true) => format!("{name} would be deleted from {node}."),
+            (_, false) => format!("{name} was deleted from {node}."),
+        });
+    }
+    if options.json {
+        return say(&serde_json::to_string(&listing)?);
+    }
+    listing.unreachable.iter().for_each(|node| note(&format!("Warning: {}", node.error)));
+    say(&listing.table())
+}
+
+impl Listing {
+    fn take(access: &Access) -> anyhow::Result<Listing> {
+        let addresses = survey::addresses(access);
+        let answers = survey::in_parallel(&addresses, |address| list(access, address));
+        let (mut listing, mut runs) = (Listing::default(), BTreeSet::new());
+        for (address, answer) in addresses.into_iter().zip(answers) {
+            match answer {
+                // A node may be named by another address than it announces.
+                Ok((run, files)) => {
+                    if runs.insert(run) {
+                        let at_node = |file| Listed { node: address.clone(), ..file };
+                        listing.files.extend(files.into_iter().map(at_node));
+                    }
+                }
+                Err(error) => {
+                    listing.unreachable.push(Unreachable { address, error: format!("{error:#}") });
+                }
+            }
+        }
+        ensure!(!runs.is_empty(), "{}", listing.errors());
+        listing.files.sort_by_key(|file| file.created_ms);
+        Ok(listing)
+    }
+
+    fn errors(&self) -> String {
+        let errors: Vec<&str> = self.unreachable.iter().map(|node| node.error.as_str()).collect();
+        errors.join("; ")
+    }
+
+    fn find(&self, name: &str) -> anyhow::Result<&Listed> {
+        let full_name = |file: &Listed| format!("{}/{}", file.node, file.name);
+        let is_named = |file: &&Listed| file.name == name || full_name(file) == name;
+        match self.files.iter().filter(is_named).collect::<Vec<_>>()[..] {
+            [file] => Ok(file),
+            [] if self.unreachable.is_empty() => bail!("there is no rollback file '{name}'"),
+            [] => bail!("no node that answers has a rollback file '{name}': {}", self.errors()),
+            [first, ..] => {
+                bail!("several nodes have a file '{name}': name one as {}", full_name(first))
+            }
+        }
+    }
+
+    fn table(&self) -> String {
+        if self.files.is_empty() {
+            return "No rollback files.".to_owned();
+        }
+        let mut table = Table::new();
+        table
+            .load_style(presets::NOTHING)
+            .set_header(["NODE", "NAME", "BYTES", "CREATED", "REASON"]);
+        for Listed { node, name, bytes, created_ms, reason } in &self.files {
+            let created = Timestamp::from_millisecond(*created_ms).unwrap_or_default();
+            table.add_row([node, name, &bytes.to_string(), &format!("{created:.0}"), reason]);
+        }
+        table.trim_fmt()
+    }
+}
+
+/// A node's run id and files.
+fn list(access: &Access, address: &str) -> anyhow::Result<(String, Vec<Listed>)> {
+    let mut client = survey::connect(access, address)?;
+    let reply = call(&mut client, &["SLOTWARD", "ROLLBACK", "LIST"])?;
+    let files = serde_json::from_slice(reply.as_bytes().unwrap_or_default())
+        .with_context(|| format!("the list of {address} cannot be read"))?;
+    let info = client.text(&["INFO", "server"])?;
+    Ok((field(&info, "run_id").unwrap_or(address).to_owned(), files))
+}
+
+fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Result<()> {
+    let remote = match Path::new(name).is_file() {
+        true => None,
+        false => {
+            let listing =
+                Listing::take(access).with_context(|| format!("'{name}' is no local file"))?;
+            Some(listing.find(name)?.clone())
+        }
+    };
+    let format = Format::of(name)?;
+    let open = || -> anyhow::Result<Box<dyn Read>> {
+        Ok(match &remote {
+            None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),
+            Some(Listed { node, name, .. }) => {
+                let (client, name) = (access.connect(node)?, name.clone());
+                Box::new(Download { client, name, offset: 0, chunk: Cursor::default() })
+            }
+        })
+    };
+    // A damaged file is not applied in part.
+    let mut summary = replay::check(format, open()?)
+        .with_context(|| format!("{name} cannot be replayed, and nothing was sent"))?;
+    if !options.dry_run {
+        let mut router = Router::new(destination(access, remote.as_ref())?)?;
+        summary = replay::replay(format, open()?, &mut router, options.replace)?;
+    }
+    say(&match options.json {
+        true => serde_json::to_string(&summary)?,
+        false => summary.describe(format, options.dry_run),
+    })?;
+    ensure!(summary.failed == 0, "{} of {} failed", summary.failed, summary.total);
+    Ok(())
+}
+
+/// Sentinels may manage several plain groups: a node's file goes to that node's group.
+fn destination(access: &Access, file: Option<&Listed>) -> anyhow::Result<Access> {
+    let Some(Listed { node, .. }) = file else { return Ok(access.clone()) };
+    let own = access.through(vec![node.clone()]);
+    if !own.seen_topology()?.is_cluster {
+        return Ok(own);
+    }
+    ensure!(
+        access.seen_topology()?.is_cluster,
+        "{node} is a cluster node, and --cluster names none"
+    );
+    Ok(access.clone())
+}
+
+/// A file of a node, read in chunks.
+struct Download {
+    client: Client,
+    name: String,
+    offset: usize,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            let words = ["SLOTWARD", "ROLLBACK", "READ", &self.name, &self.offset.to_string()];
+            let reply = self.client.call(&words).map_err(io::Error::other)?;
+            self.chunk = Cursor::new(reply.as_bytes().unwrap_or_default().to_vec());
+            self.offset += self.chunk.get_ref().len();
+        }
+        self.chunk.read(buffer)
+    }
+}

@@ -1,0 +1,257 @@
+//! Reads a rollback file as a stream, and turns its commands or keys into requests.
+
+use std::io::Read;
+
+use anyhow::{Context, bail, ensure};
+use jiff::Timestamp;
+use serde::Serialize;
+use slotward_keyspace::EncodingLimits;
+use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
+use slotward_replication::{StreamLimits, StreamParser};
+use slotward_types::ReplOffset;
+
+use super::router::{Refusal, Request, Router};
+
+const LIMITS: StreamLimits =
+    StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: true };
+const CHUNK_BYTES: usize = 1 << 20;
+/// Limits of one pipeline of keys.
+const BATCH_KEYS: usize = 512;
+const BATCH_BYTES: usize = 1 << 20;
+/// More messages are only counted.
+const MESSAGES_MAX: usize = 100;
+/// These would also hit what was written since, and name no slot to be routed by.
+const NOT_REPLAYED: [&str; 3] = ["FLUSHALL", "FLUSHDB", "SWAPDB"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Aof,
+    Rdb,
+}
+
+impl Format {
+    pub(super) fn of(name: &str) -> anyhow::Result<Format> {
+        match name.rsplit_once('.') {
+            Some((_, "aof")) => Ok(Format::Aof),
+            Some((_, "rdb")) => Ok(Format::Rdb),
+            _ => bail!("the name of a rollback file ends in .aof or .rdb"),
+        }
+    }
+}
+
+/// Counts of keys, or of commands. A transaction counts as one command.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Summary {
+    pub(super) total: u64,
+    applied: u64,
+    /// Keys that were left as they are.
+    existing: u64,
+    expired: u64,
+    /// Commands that are never replayed.
+    skipped: u64,
+    pub(super) failed: u64,
+    /// The first failed and skipped ones.
+    messages: Vec<String>,
+}
+
+impl Summary {
+    fn message(&mut self, text: String) {
+        if self.messages.len() < MESSAGES_MAX {
+            self.messages.push(text);
+        }
+    }
+
+    fn record(&mut self, format: Format, request: &Request, refusal: Refusal) {
+        match refusal {
+            None => self.applied += 1,
+            Some(text) if format == Format::Rdb && text.starts_with("BUSYKEY") => {
+                self.existing += 1
+            }
+            Some(text) => {
+                self.failed += 1;
+                self.message(format!("Failed: {}: {text}", request.label));
+            }
+        }
+    }
+
+    pub(super) fn describe(&self, format: Format, dry_run: bool) -> String {
+        let unit = if format == Format::Aof { "commands" } else { "keys" };
+        let mut line = match dry_run {
+            true => format!("The file is intact and has {} {unit}", self.total),
+            false => format!("{} of {} {unit} were replayed", self.applied, self.total),
+        };
+        for (count, what) in [
+            (self.existing, "already exist (--replace overwrites them)"),
+            (self.expired, "have expired"),
+            (self.skipped, "skipped"),
+            (self.failed, "failed"),
+        ] {
+            if count > 0 {
+                line += &format!(", {count} {what}");
+            }
+        }
+        [&self.messages[..], &[line + "."]].concat().join("\n")
+    }
+}
+
+/// Reads the whole file and sends nothing.
+pub(super) fn check(format: Format, source: impl Read) -> anyhow::Result<Summary> {
+    let mut summary = Summary::default();
+    match format {
+        Format::Aof => read_commands(source, &mut summary, |_, _| Ok(())),
+        Format::Rdb => read_keys(source, &mut summary, |_, _, _| Ok(())),
+    }?;
+    Ok(summary)
+}
+
+/// Sends the file to the masters.
+pub(super) fn replay(
+    format: Format,
+    source: impl Read,
+    router: &mut Router,
+    replace: bool,
+) -> anyhow::Result<Summary> {
+    let mut summary = Summary::default();
+    let outcome = match format {
+        // One at a time: a redirect in a pipeline would change the order.
+        Format::Aof => read_commands(source, &mut summary, |summary, request| {
+            summary.record(format, request, router.send(request)?);
+            Ok(())
+        }),
+        Format::Rdb => restore_keys(source, &mut summary, router, replace),
+    };
+    outcome.with_context(|| {
+        let Summary { applied, failed, .. } = summary;
+        format!("the replay stopped after {applied} were applied and {failed} failed")
+    })?;
+    Ok(summary)
+}
+
+fn read_commands(
+    mut source: impl Read,
+    summary: &mut Summary,
+    mut send: impl FnMut(&mut Summary, &Request) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
+    let (mut chunk, mut bytes, mut intact) = (vec![0; CHUNK_BYTES], 0, 0);
+    loop {
+        let read = source.read(&mut chunk)?;
+        if read == 0 {
+            ensure!(
+                intact == bytes,
+                "it ends inside the command or transaction at offset {intact}"
+            );
+            return Ok(());
+        }
+        bytes += read as u64;
+        parser.feed(&chunk[..read]);
+        while let Some(unit) =
+            parser.next_unit().with_context(|| format!("it is damaged after offset {intact}"))?
+        {
+            intact = unit.end.0;
+            let commands: Vec<(u16, Vec<&[u8]>)> =
+                unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
+            if commands.is_empty() {
+                continue;
+            }
+            summary.total += 1;
+            let has = |name: &&str| {
+                commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
+            };
+            if let Some(name) = NOT_REPLAYED.into_iter().find(has) {
+                summary.skipped += 1;
+                summary.message(format!("Skipped: {name}, which would also affect newer data"));
+            } else {
+                send(summary, &Request::new(&commands))?;
+            }
+        }
+    }
+}
+
+fn read_keys(
+    source: impl Read,
+    summary: &mut Summary,
+    mut send: impl FnMut(&mut Summary, u16, &Entry) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let limits = EncodingLimits::default();
+    let mut reader = Reader::new(source, &limits, ReadLimits { string_bytes_max: u64::MAX });
+    let mut db = 0;
+    loop {
+        let at = reader.position();
+        match reader.next_event().with_context(|| format!("it cannot be read after offset {at}"))? {
+            Event::Select(number) => db = u16::try_from(number).context("no such database")?,
+            Event::Entry(entry) => {
+                summary.total += 1;
+                // With REPLACE, restoring an expired key would delete the present one.
+                if entry.expires_at.is_some_and(|at| at.0 <= Timestamp::now().as_millisecond()) {
+                    summary.expired += 1;
+                } else {
+                    send(summary, db, &entry)?;
+                }
+            }
+            Event::End => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+fn restore_keys(
+    source: impl Read,
+    summary: &mut Summary,
+    router: &mut Router,
+    replace: bool,
+) -> anyhow::Result<()> {
+    let mut flush = |summary: &mut Summary, batch: &mut Vec<Request>| {
+        let refusals = router.send_all(batch)?;
+        for (request, refusal) in batch.drain(..).zip(refusals) {
+            summary.record(Format::Rdb, &request, refusal);
+        }
+        anyhow::Ok(())
+    };
+    let (mut batch, mut batch_db, mut bytes) = (Vec::new(), 0, 0);
+    read_keys(source, summary, |summary, db, entry| {
+        if db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES {
+            flush(summary, &mut batch)?;
+            (batch_db, bytes) = (db, 0);
+        }
+        let expiry = entry.expires_at.map_or(0, |at| at.0).to_string();
+        let value = dump(&entry.value.as_ref(), false);
+        let mut words = vec![&b"RESTORE"[..], &entry.key, expiry.as_bytes(), &value, b"ABSTTL"];
+        words.extend(replace.then_some(&b"REPLACE"[..]));
+        let request = Request::new(&[(db, words)]);
+        bytes += request.bytes();
+        batch.push(request);
+        Ok(())
+    })?;
+    flush(summary, &mut batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_resp::encode_command;
+
+    use super::*;
+
+    fn log(commands: &[&str]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for command in commands {
+            encode_command(&mut bytes, command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+        bytes
+    }
+
+    #[test]
+    fn transactions_count_once_and_flushes_are_skipped() {
+        let bytes = log(&["SELECT 0", "SET a 1", "MULTI", "INCR b", "INCR b", "EXEC", "flushall"]);
+        let summary = check(Format::Aof, &bytes[..]).unwrap();
+        assert_eq!((summary.total, summary.skipped), (3, 1));
+    }
+
+    #[test]
+    fn damage_is_an_error() {
+        let error = |format, bytes: &[u8]| check(format, bytes).unwrap_err().to_string();
+        assert!(error(Format::Aof, &log(&["SET a 1", "MULTI", "INCR b"])).ends_with("offset 27"));
+        assert!(error(Format::Aof, b"text").contains("damaged"));
+        assert!(error(Format::Rdb, b"REDIS0011").contains("cannot be read"));
+    }
+}

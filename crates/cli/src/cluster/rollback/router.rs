@@ -1,0 +1,225 @@
+//! Sends commands and transactions to the masters of their slots, and follows redirects.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use slotward_resp::{Value, encode_command};
+use slotward_types::{Slot, slot_of};
+
+use crate::access::Access;
+use crate::client::{Client, ClientError};
+
+/// For one reply: a large value may take long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a request may be redirected or put off, as during a failover.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A command or a transaction.
+pub(super) struct Request {
+    /// The database that it starts in.
+    db: u16,
+    /// The database that it ends in.
+    last_db: u16,
+    /// The slot of its first argument, which is a key in most commands. A redirect corrects it.
+    slot: usize,
+    encoded: Vec<u8>,
+    commands: usize,
+    /// Its first command and argument, for messages.
+    pub(super) label: String,
+}
+
+impl Request {
+    /// Several commands become a transaction. Each comes with its database.
+    pub(super) fn new(commands: &[(u16, Vec<&[u8]>)]) -> Request {
+        let (db, first) = &commands[0];
+        let key = first.get(1).copied().unwrap_or_default();
+        let (name, shown) = (first[0].escape_ascii(), key[..key.len().min(80)].escape_ascii());
+        let mut request = Request {
+            db: *db,
+            last_db: *db,
+            slot: usize::from(slot_of(key).get()),
+            encoded: Vec::new(),
+            commands: 0,
+            label: format!("{name} {shown}"),
+        };
+        for (db, words) in commands {
+            if std::mem::replace(&mut request.last_db, *db) != *db {
+                request.push(&[b"SELECT", db.to_string().as_bytes()]);
+            }
+            request.push(words);
+        }
+        if commands.len() > 1 {
+            request.push(&[b"EXEC"]);
+            request.label.push_str(" (transaction)");
+        }
+        request
+    }
+
+    fn push(&mut self, words: &[&[u8]]) {
+        encode_command(&mut self.encoded, words.iter().copied());
+        self.commands += 1;
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.encoded.len()
+    }
+}
+
+/// The first error reply to a request, if there is one.
+pub(super) type Refusal = Option<String>;
+
+struct Connection {
+    client: Client,
+    /// `None` if it is not known.
+    db: Option<u16>,
+}
+
+impl Connection {
+    fn select(&mut self, db: u16) -> Result<(), ClientError> {
+        if self.db != Some(db) {
+            self.client.call(&["SELECT", &db.to_string()])?;
+            self.db = Some(db);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, request: &Request, asking: bool) -> Result<Refusal, ClientError> {
+        self.select(request.db)?;
+        if asking {
+            self.client.call(&["ASKING"])?;
+        }
+        if request.commands > 1 {
+            // Not pipelined: if it is refused, the commands must not run one by one.
+            self.client.call(&["MULTI"])?;
+        }
+        if request.last_db != request.db {
+            self.db = None;
+        }
+        self.client.send(&request.encoded)?;
+        let mut first = None;
+        for _ in 0..request.commands {
+            first = first.or(self.receive()?);
+        }
+        Ok(first)
+    }
+
+    fn receive(&mut self) -> Result<Refusal, ClientError> {
+        match self.client.receive() {
+            Ok(Value::Array(replies)) => Ok(replies.into_iter().find_map(|reply| match reply {
+                // The prefix keeps it from being retried: the rest of the transaction has run.
+                Value::Error(text) => Some(format!("applied in part: {text}")),
+                _ => None,
+            })),
+            Ok(_) => Ok(None),
+            Err(ClientError::Refused(_, text)) => Ok(Some(text)),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Connections to the masters of a cluster or a plain group.
+pub(super) struct Router {
+    access: Access,
+    /// The master of each slot.
+    owners: Vec<String>,
+    connections: BTreeMap<String, Connection>,
+}
+
+impl Router {
+    pub(super) fn new(access: Access) -> anyhow::Result<Router> {
+        let owners = vec![String::new(); usize::from(Slot::COUNT)];
+        let mut router = Router { access, owners, connections: BTreeMap::new() };
+        router.refresh()?;
+        Ok(router)
+    }
+
+    fn refresh(&mut self) -> anyhow::Result<()> {
+        for (slots, master) in self.access.topology()?.owners() {
+            for (first, last) in slots {
+                self.owners[usize::from(*first)..=usize::from(*last)].fill(master.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn connection(&mut self, address: &str) -> Result<&mut Connection, ClientError> {
+        if !self.connections.contains_key(address) {
+            let client = self.access.connect_for(address, REPLY_TIMEOUT)?;
+            self.connections.insert(address.to_owned(), Connection { client, db: Some(0) });
+        }
+        Ok(self.connections.get_mut(address).expect("inserted above"))
+    }
+
+    /// Sends one request and waits for its outcome. It is repeated only if it certainly did not run.
+    pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<Refusal> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let (mut address, mut asking) = (self.owners[request.slot].clone(), false);
+        let mut redirects = 0;
+        loop {
+            let sent = self.connection(&address).and_then(|it| it.send(request, asking));
+            let text = match sent {
+                Ok(None) => return Ok(None),
+                Ok(Some(text)) | Err(ClientError::Refused(_, text)) => text,
+                Err(error @ ClientError::Unreachable(..)) => format!("TRYAGAIN {error}"),
+                Err(error) => bail!("{} may or may not have run: {error}", request.label),
+            };
+            if !is_retried(&text) {
+                return Ok(Some(text));
+            }
+            ensure!(Instant::now() < deadline, "timed out sending {}: {text}", request.label);
+            match text.split(' ').collect::<Vec<_>>()[..] {
+                [kind @ ("MOVED" | "ASK"), slot, to] if redirects < 5 => {
+                    (address, asking, redirects) = (to.to_owned(), kind == "ASK", redirects + 1);
+                    let owner = slot.parse().ok().and_then(|slot: usize| self.owners.get_mut(slot));
+                    if let Some(owner) = owner.filter(|_| !asking) {
+                        owner.clone_from(&address);
+                    }
+                }
+                _ => {
+                    thread::sleep(PAUSE);
+                    // The old map stays if there is no new one yet.
+                    let _ = self.refresh();
+                    (address, asking, redirects) = (self.owners[request.slot].clone(), false, 0);
+                }
+            }
+        }
+    }
+
+    /// Pipelines single commands of one database whose order does not matter.
+    pub(super) fn send_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Refusal>> {
+        let mut by_master: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for (index, request) in requests.iter().enumerate() {
+            by_master.entry(self.owners[request.slot].clone()).or_default().push(index);
+        }
+        let mut refusals = vec![Some("TRYAGAIN".to_owned()); requests.len()];
+        for (address, indexes) in by_master {
+            let Ok(connection) = self.connection(&address) else { continue };
+            if connection.select(requests[0].db).is_err() {
+                continue;
+            }
+            let encoded: Vec<&[u8]> = indexes.iter().map(|at| &requests[*at].encoded[..]).collect();
+            connection.client.send(&encoded.concat())?;
+            for index in indexes {
+                refusals[index] = connection.receive()?;
+            }
+        }
+        for (request, refusal) in requests.iter().zip(&mut refusals) {
+            if refusal.as_deref().is_some_and(is_retried) {
+                *refusal = self.send(request)?;
+            }
+        }
+        Ok(refusals)
+    }
+}
+
+/// Whether an error reply means that the request did not run, and may run elsewhere or later.
+fn is_retried(text: &str) -> bool {
+    let code = text.split(' ').next().unwrap_or_default();
+    matches!(
+        code,
+        "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN"
+    )
+}
