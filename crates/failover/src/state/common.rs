@@ -67,3 +67,34 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use slotward_cluster::Features;
+
+    use super::*;
+    use crate::{Entry, apply};
+
+    #[test]
+    fn a_delta_gives_the_same_payload_as_the_whole() {
+        let (a, b) = (vec![b'a'; 1000], vec![b'b'; 1000]);
+        let old = [&a[..], b"xyz", &b].concat();
+        for middle in [&b""[..], b"xyz", b"a", b"ab", b"longer than before"] {
+            let mut topology = Topology::default();
+            set(&mut topology, CommonKind::Users, 0, &old).unwrap();
+            let payload = [&a[..], middle, &b].concat();
+            let whole = Entry::SetCommon { kind: CommonKind::Users, version: 1, payload: payload.clone() };
+            let delta = whole.as_delta(&topology).expect("most of it stays");
+            apply(&mut topology, 1, &delta).unwrap();
+            assert_eq!(topology.users, Common { version: 2, payload });
+            assert_eq!(topology.features_used, Features::COMMON_DELTAS);
+            assert!(matches!(apply(&mut topology, 2, &delta), Err(Rejected::StaleCommon { .. })));
+        }
+    }
+
+    #[test]
+    fn a_delta_that_does_not_fit_is_refused() {
+        let mut topology = Topology::default();
+        assert!(patch(&mut topology, CommonKind::Users, 0, (u64::MAX, 1), b"").is_err());
+    }
+}

@@ -28,6 +28,11 @@ pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
     format!("{MARK}{id}:{offset}\r\n")
 }
 
+fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
+let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
+Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
+}
+
 /// Follows the position in the stream while a file is read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Tracker {
@@ -41,15 +46,7 @@ impl Tracker {
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
         if let Some(mark) = bytes.strip_prefix(MARK.as_bytes()) {
-            let parsed = || {
-                let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
-                Some(StreamAux {
-                    id: id.parse().ok()?,
-                    offset: ReplOffset(offset.parse().ok()?),
-                    db: Some(unit.db),
-                })
-            };
-            self.position = parsed();
+            self.position = parse_mark(mark, unit.db);
             self.counts = self.position.is_some();
         } else if !self.counts
             || bytes.starts_with(PREFIX.as_bytes())
