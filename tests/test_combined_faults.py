@@ -126,7 +126,7 @@ def test_a_move_key_by_key_survives_failovers_of_both_sides(start):
     reads = "".join(f"GET {{b}}old{number}\n" for number in range(100))
     assert redis_cli("-c", "-p", successors[0].port, input=reads).split().count("x") == 100
     redis_cli("--cluster", "fix", successors[0].address, "--cluster-yes")
-    assert count(successors[1], "old") == 100
+    assert count(cluster.master_of("{b}"), "old") == 100
 
 
 @pytest.mark.parametrize("rewrite", [False, True])

@@ -100,7 +100,9 @@ fn topology() -> Topology {
         moves: Moves {
             ever: 8,
             running: [(MoveId(7), begun)].into(),
-            arrived: [(MoveId(2), Arrival { shard: SHARD, slots: slots() })].into(),open: [((ShardId(1), 7), slotward_cluster::OpenSlot::Importing(ShardId(2)))].into(),},
+            arrived: [(MoveId(2), Arrival { shard: SHARD, slots: slots() })].into(),
+            open: [((ShardId(1), 7), slotward_cluster::OpenSlot::Importing(ShardId(2)))].into(),
+        },
         functions: Common { version: 6, payload: vec![1, 2, 3] },
         users: Common { version: 7, payload: b"user default on".to_vec() },
         settings: Common { version: 8, payload: b"hz 20".to_vec() },
@@ -108,7 +110,9 @@ fn topology() -> Topology {
         unmanaged: Unmanaged {
             claimed: ["a".to_owned()].into(),
             released: [("b".to_owned(), left), ("c".to_owned(), Released::default())].into(),
-        },features_used: slotward_cluster::Features::OPEN_SLOTS,}
+        },
+        features_used: slotward_cluster::Features::OPEN_SLOTS,
+    }
 }
 
 #[test]
@@ -184,10 +188,20 @@ fn entries_travel() {
             target_epoch: EPOCH.next(),
             by: node,
         },
-        Entry::PatchCommon { kind: CommonKind::Users, version: 3, prefix: 10, suffix: 20, middle: b"new".to_vec() },
-Entry::SetOpenSlot { by: member(1), slot: 7, open: Some(slotward_cluster::OpenSlot::Migrating(ShardId(2))) },
-Entry::SetOpenSlot { by: member(1), slot: 7, open: None },
-Entry::CancelMove { id: MoveId(9) },
+        Entry::PatchCommon {
+            kind: CommonKind::Users,
+            version: 3,
+            prefix: 10,
+            suffix: 20,
+            middle: b"new".to_vec(),
+        },
+        Entry::SetOpenSlot {
+            by: member(1),
+            slot: 7,
+            open: Some(slotward_cluster::OpenSlot::Migrating(ShardId(2))),
+        },
+        Entry::SetOpenSlot { by: member(1), slot: 7, open: None },
+        Entry::CancelMove { id: MoveId(9) },
         Entry::Claim { group: "mymaster".into() },
         Entry::Release { group: "mymaster".into(), epoch: EPOCH },
         Entry::SetCommon { kind: CommonKind::Functions, version: 3, payload: vec![0, 255] },
@@ -241,7 +255,12 @@ fn what_nodes_say_travels() {
             link,
             lease: Millis(1000),
             serving: true,
-            topology: 3,features: slotward_cluster::Features::ALL, stale_failover: true, rollback_files: 2, ahead: false,})
+            topology: 3,
+            features: slotward_cluster::Features::ALL,
+            stale_failover: true,
+            rollback_files: 2,
+            ahead: false,
+        })
     };
     let prepared = Prepared {
         from: member(2),
@@ -275,7 +294,9 @@ fn what_sentinels_say_travels() {
         voters: 3,
         incarnation: Incarnation(2),
         seq: 9,
-        lease,features: slotward_cluster::Features::ALL,};
+        lease,
+        features: slotward_cluster::Features::ALL,
+    };
     let health =
         |liveness| NodeHealth { liveness, offset: ReplOffset(1), loading: true, waiting: true };
     let all = [Liveness::Online, Liveness::Suspected, Liveness::Failed];

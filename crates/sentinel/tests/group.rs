@@ -378,7 +378,12 @@ impl Node {
             link: if master { LinkState::None } else { LinkState::Up },
             lease: Millis(1000),
             serving: master,
-            topology: topology.version,features: slotward_cluster::Features::ALL, stale_failover: true, rollback_files: 2, ahead: false,};
+            topology: topology.version,
+            features: slotward_cluster::Features::ALL,
+            stale_failover: true,
+            rollback_files: 2,
+            ahead: false,
+        };
         (&FromNode::Says(ToSentinel::Heartbeat(heartbeat))).into()
     }
 

@@ -66,14 +66,6 @@ mod tests {
             assert_eq!(common, first);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use slotward_cluster::Features;
-
-    use super::*;
-    use crate::{Entry, apply};
 
     #[test]
     fn a_delta_gives_the_same_payload_as_the_whole() {
@@ -83,11 +75,12 @@ mod tests {
             let mut topology = Topology::default();
             set(&mut topology, CommonKind::Users, 0, &old).unwrap();
             let payload = [&a[..], middle, &b].concat();
-            let whole = Entry::SetCommon { kind: CommonKind::Users, version: 1, payload: payload.clone() };
+            let whole =
+                Entry::SetCommon { kind: CommonKind::Users, version: 1, payload: payload.clone() };
             let delta = whole.as_delta(&topology).expect("most of it stays");
             apply(&mut topology, 1, &delta).unwrap();
             assert_eq!(topology.users, Common { version: 2, payload });
-            assert_eq!(topology.features_used, Features::COMMON_DELTAS);
+            assert_eq!(topology.features_used, slotward_cluster::Features::COMMON_DELTAS);
             assert!(matches!(apply(&mut topology, 2, &delta), Err(Rejected::StaleCommon { .. })));
         }
     }

@@ -99,7 +99,9 @@ mod tests {
                 name: None,
                 silence: silent.iter().map(silence).collect(),
                 history: std::sync::Arc::default(),
-                fresh: Vec::new(),features: slotward_cluster::Features::ALL,};
+                fresh: Vec::new(),
+                features: slotward_cluster::Features::ALL,
+            };
             assert_eq!(super::voters(&view, 1), want.iter().copied().collect(), "{why}");
         }
     }

@@ -65,7 +65,12 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             link: if role == NodeRole::Master { LinkState::None } else { LinkState::Up },
             lease: Millis(1000),
             serving: role == NodeRole::Master,
-            topology: 12,features: slotward_cluster::Features::ALL, stale_failover: true, rollback_files: 2, ahead: false,}),
+            topology: 12,
+            features: slotward_cluster::Features::ALL,
+            stale_failover: true,
+            rollback_files: 2,
+            ahead: false,
+        }),
         silence: Millis(40),
         connected: true,
         sdown: false,
@@ -128,7 +133,9 @@ fn view() -> SentinelView {
         fresh: vec![ClusterEvent {
             at_ms: 1000,
             ..ClusterEvent::new(EventKind::Silent, "10.0.0.1:7001 has been silent for 1200 ms")
-        }],features: slotward_cluster::Features::ALL,}
+        }],
+        features: slotward_cluster::Features::ALL,
+    }
 }
 
 fn server(requirepass: Option<&str>) -> Server {

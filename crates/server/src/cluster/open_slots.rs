@@ -144,6 +144,15 @@ impl ExecutionContext<'_> {
         self.route_keys(self.keys_of(id, argv), flags, is_asking, slot, locked)
     }
 
+    /// The same for a command that the node handles itself. One that writes keys moves them (`MIGRATE`), and works on
+    /// either side of an open slot: `redis-cli --cluster fix` sends imported keys back.
+    pub(crate) fn route_node_command(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
+        match *slots {
+            [slot] if flags.has(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
+            _ => self.route_all(slots, flags),
+        }
+    }
+
     /// The same for a command that is being queued. Those who use the slot now are not waited for: `EXEC` looks
     /// at all keys again.
     pub(crate) fn route_queued(

@@ -111,7 +111,7 @@ impl ExecutionContext<'_> {
         match info.exec {
             Exec::Data(handler) => self.data(id, &info, handler, prepared, argv, slots),
             Exec::Node(handler) => {
-                if let Err(error) = self.route_all(slots_of(prepared, slots), info.flags) {
+                if let Err(error) = self.route_node_command(slots_of(prepared, slots), info.flags) {
                     return self.reject(id, &error.to_string());
                 }
                 self.node_command(id, &info, handler, argv)

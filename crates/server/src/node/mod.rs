@@ -295,9 +295,13 @@ impl Node {
             applier: OnceLock::new(),
             seed: seed[2].rotate_left(17) ^ seed[3],
         };
-        node.listen_to_keys();
-        node.measure_memory();
-        Ok(Arc::new(node))
+        Ok(node.into_shared())
+    }
+
+    fn into_shared(self) -> Arc<Node> {
+        self.listen_to_keys();
+        self.measure_memory();
+        Arc::new(self)
     }
 
     /// Has those told of changed keys who keep copies of them.

@@ -59,7 +59,10 @@ mod tests {
         repl_id: ReplId::from_bytes([1; 20]),
         offset: ReplOffset(9),
         written: ReplOffset(9),
-        in_sync: false,stale_failover: false, rollback_files: 0,};
+        in_sync: false,
+        stale_failover: false,
+        rollback_files: 0,
+    };
 
     fn run(number: u8) -> Member {
         Member { node: NodeId::from_bytes([number; 20]), incarnation: Incarnation(1) }
@@ -87,7 +90,9 @@ mod tests {
             history_epoch: Epoch(0),
             lag_bytes_max: 0,
             stop_wait: Millis(0),
-            followers: 0,last_topology: None,}
+            followers: 0,
+            last_topology: None,
+        }
     }
 
     /// The second node, in a group whose master is this one.

@@ -144,7 +144,13 @@ fn what_a_node_says_of_itself() {
 #[test]
 fn what_needs_no_sentinel_to_be_refused() {
     let node = node();
-    let view = ChangeContext { node: &node, topology: None, me: me(), role: NodeRole::Master,features: slotward_cluster::Features::ALL,};
+    let view = ChangeContext {
+        node: &node,
+        topology: None,
+        me: me(),
+        role: NodeRole::Master,
+        features: slotward_cluster::Features::ALL,
+    };
     let refused = |change| plan(&view, change).unwrap_err();
     let failover = |force| ClusterChange::Failover { force, takeover: false };
     assert_eq!(refused(failover(false)), "ERR You should send CLUSTER FAILOVER to a replica");
@@ -152,7 +158,13 @@ fn what_needs_no_sentinel_to_be_refused() {
     let text = plan(&replica, failover(false)).unwrap_err();
     assert_eq!(text, "ERR Master is down or failed, please use CLUSTER FAILOVER FORCE");
     assert!(matches!(plan(&replica, failover(true)), Ok(Plan::Failover(_))));
-    let view = ChangeContext { node: &node, topology: None, me: me(), role: NodeRole::Master,features: slotward_cluster::Features::ALL,};
+    let view = ChangeContext {
+        node: &node,
+        topology: None,
+        me: me(),
+        role: NodeRole::Master,
+        features: slotward_cluster::Features::ALL,
+    };
     let nothing = plan(&view, ClusterChange::FlushSlots);
     assert!(matches!(nothing, Ok(Plan::Done(answer)) if answer == "OK"));
 }

@@ -29,8 +29,8 @@ pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
 }
 
 fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
-let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
-Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
+    let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
+    Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
 }
 
 /// Follows the position in the stream while a file is read.

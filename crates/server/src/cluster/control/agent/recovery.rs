@@ -36,9 +36,9 @@ impl Agent {
                     .is_some_and(|status| status.version < topology.version);
             }
             let nodes = topology.nodes.values().map(|node| {
-let address = format!("{}:{}", node.host, node.port);
-json!({"id": node.id.to_string(), "address": address, "tls_port": node.tls_port})
-});
+                let address = format!("{}:{}", node.host, node.port);
+                json!({"id": node.id.to_string(), "address": address, "tls_port": node.tls_port})
+            });
             let nodes: Vec<_> = nodes.collect();
             let document = json!({"version": topology.version, "ahead": is_ahead || is_newer, "quorum": quorum, "nodes": nodes});
             drop(to.send(Some(document.to_string())));
