@@ -117,8 +117,7 @@ def test_a_move_key_by_key_survives_failovers_of_both_sides(start):
     cluster = start("--write-acks", "insync")
     source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
     write(source, "old")
-    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
-    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
+    open_slot(source, target)
     source.call("MIGRATE", harness.HOST, target.port, "", 0, 5000, "KEYS", *(f"{{b}}old{n}" for n in range(50)))
     successors = [replica_of(cluster, source), replica_of(cluster, target)]
     for successor in successors:
@@ -374,3 +373,68 @@ def test_a_full_disk_stops_no_shard_and_the_node_returns_with_the_space(folder, 
         assert victim.call("GET", "large") == "y" * 9000
     finally:
         group.kill()
+
+
+def open_slot(source, target):
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
+    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
+
+
+def test_ask_waits_until_the_in_sync_set_knows_that_the_key_has_left(start):
+    cluster = start("--write-acks", "insync")
+    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    write(source, "old", 1)
+    open_slot(source, target)
+    replica_of(cluster, source).signal(signal.SIGSTOP)
+    migrate = f"MIGRATE {harness.HOST} {target.port} {{b}}old0 0 5000"
+    redis_cli("-p", source.port, input=f"CLIENT WRITE-ACKS ASYNC\n{migrate}\n")
+    assert redis_cli("-p", source.port, "GET", "{b}old0").startswith("ASK")
+    assert in_sync_replicas(source) == 0, "a replica that still has the key may be promoted"
+
+
+def test_keys_left_in_a_slot_that_was_given_away_go_to_a_rollback_file(start):
+    cluster = start(replicas=0)
+    source, target = cluster.master_of("{b}"), cluster.master_of("{c}")
+    write(source, "old")
+    open_slot(source, target)
+    with pytest.raises(redis.ResponseError, match="is importing slot"):
+        source.call("CLUSTER", "FORGET", target.call("CLUSTER", "MYID"))
+    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+    eventually(lambda: source.call("DBSIZE") == 0, "the keys to be removed")
+    assert [file["reason"] for file in rollback_files(source)] == ["slots"]
+
+
+def test_a_restored_majority_of_sentinels_is_noticed_and_recovered(start, folder):
+    cluster = start()
+    kept, *restored = cluster.sentinels
+    copies = []
+    for number, sentinel in enumerate(restored):
+        sentinel.stop()
+        copies.append(shutil.copytree(sentinel.folder, f"{folder}/copy{number}"))
+        sentinel.start()
+    master = cluster.master_of("{b}")
+    write(master, "old")
+    replica = replica_of(cluster, master)
+    hand_over(cluster, replica)
+    for sentinel in cluster.sentinels:
+        sentinel.kill()
+    for sentinel, copy in zip(restored, copies, strict=True):
+        restore(sentinel, copy)
+        sentinel.start()
+    eventually(lambda: json.loads(replica.call("SLOTWARD", "TOPOLOGY"))["ahead"], "the node to notice")
+    kept.start()
+    status, out, err = run_binary("cluster", "recover", "--cluster", replica.address, "--yes")
+    assert status == 0, out + err
+    cluster.wait_healthy()
+    assert count(cluster.master_of("{b}"), "old") == 100
+
+
+def test_without_a_majority_of_sentinels_a_dead_master_is_reported_and_no_failover_promised(start):
+    cluster = start()
+    master = cluster.master_of("{b}")
+    replica = replica_of(cluster, master)
+    for process in [*cluster.sentinels[:2], master]:
+        process.kill()
+    eventually(lambda: "cluster_state:fail" in redis_cli("-p", replica.port, "CLUSTER", "INFO"), "the state to fail")
+    with pytest.raises(redis.ResponseError, match="slotward cluster recover"):
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")

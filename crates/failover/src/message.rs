@@ -128,6 +128,8 @@ pub struct Ack {
     pub lease: Option<Epoch>,
     /// What all sentinels support.
     pub features: Features,
+    /// The version of its topology, if this sentinel leads. No node has a higher one, unless the log was rolled back.
+    pub leader_topology: Option<u64>,
 }
 
 /// "Promise this epoch: stop what you do in older ones, and say how far you are."

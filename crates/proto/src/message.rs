@@ -304,6 +304,7 @@ impl From<ours::Ack> for wire::Ack {
             seq: ack.seq,
             lease_epoch: ack.lease.map(|epoch| epoch.0),
             features: ack.features.0,
+            leader_topology: ack.leader_topology,
         }
     }
 }
@@ -317,6 +318,7 @@ impl From<wire::Ack> for ours::Ack {
             seq: ack.seq,
             lease: ack.lease_epoch.map(Epoch),
             features: Features(ack.features),
+            leader_topology: ack.leader_topology,
         }
     }
 }

@@ -296,6 +296,7 @@ fn what_sentinels_say_travels() {
         seq: 9,
         lease,
         features: slotward_cluster::Features::ALL,
+        leader_topology: Some(9),
     };
     let health =
         |liveness| NodeHealth { liveness, offset: ReplOffset(1), loading: true, waiting: true };

@@ -184,8 +184,7 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
     let silence = status.map_or(0, |status| status.silence.0);
     let lag = master
         .and_then(|master| Some(offset(view, master)?.saturating_sub(offset(view, node.id)?)));
-    // The leader applies an entry before any node hears of it.
-    let is_current = view.group.leading && view.can_decide();
+
     let lease = beat.filter(|beat| beat.serving).map_or(0, |b| b.lease.0.saturating_sub(silence));
     json!({
         "id": node.id.to_string(),
@@ -222,7 +221,7 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         "serving": beat.is_some_and(|beat| beat.serving),
         "lease_ms_left": lease,
         "topology": beat.map(|beat| beat.topology),
-    "ahead": beat.is_some_and(|beat| beat.ahead || (is_current && beat.topology > view.topology.version)),
+    "ahead": beat.is_some_and(|beat| beat.ahead),
     "features": beat.map(|beat| beat.features.names()),
     "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
     })

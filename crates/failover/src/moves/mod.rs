@@ -31,7 +31,7 @@ mod target;
 
 pub use stages::{MoveRecord, Piece, Stage, StageKey, Stages};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use slotward_cluster::{Member, MoveId, OpenSlot, Shard, ShardId, SlotRanges, Topology};
@@ -41,6 +41,9 @@ use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 use source::Source;
 use target::Target;
+
+/// How long keys stay in a slot that was given away without them: `redis-cli --cluster fix` fetches them next.
+const GIVEN_AWAY_GRACE: Millis = Millis(5000);
 
 /// What a node is told at its start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -248,6 +251,8 @@ pub struct MoveMachine {
     targets: BTreeMap<MoveId, Target>,
     /// Slots of moves from or to this shard that this run has seen. Another shard has the keys that they left here.
     moved: SlotRanges,
+    /// Slots that have got another owner without a move, and when this master learned of it.
+    given_away: VecDeque<(Millis, SlotRanges)>,
 }
 
 /// Appends to the log, and follows it.
@@ -267,6 +272,7 @@ impl MoveMachine {
             sources: BTreeMap::new(),
             targets: BTreeMap::new(),
             moved: SlotRanges::new(),
+            given_away: VecDeque::new(),
         }
     }
 
@@ -280,6 +286,7 @@ impl MoveMachine {
     ) {
         self.targets.values_mut().for_each(|target| target.fix(data));
         self.on_event(now, data, event, effects);
+        self.discard_given_away(now, effects);
         let me = self.config.me;
         for source in self.sources.values_mut() {
             source.tick(now, &self.config, effects);
@@ -292,7 +299,10 @@ impl MoveMachine {
 
     /// Whether nothing moves, as far as this node is concerned.
     pub fn is_idle(&self) -> bool {
-        self.sources.is_empty() && self.targets.is_empty() && self.stages.is_empty()
+        self.sources.is_empty()
+            && self.targets.is_empty()
+            && self.stages.is_empty()
+            && self.given_away.is_empty()
     }
 
     /// What is staged here.
@@ -413,14 +423,11 @@ impl MoveMachine {
     fn on_became_master(&mut self, now: Millis, epoch: Epoch, effects: &mut Vec<MoveEffect>) {
         self.abandon(effects);
         self.acting = Some(epoch);
-        let Some((shard, _)) = self.mastered() else { return };
+        if self.mastered().is_none() {
+            return;
+        }
         // Data of slots that left, which the master that was to drop it may not have dropped.
-        let mut foreign = SlotRanges::new();
-        let others = self.topology.shards.values().filter(|other| other.id != shard.id);
-        others.for_each(|other| foreign.extend(&other.slots));
-        let open = self.topology.moves.open_at(shard.id);
-        let imported = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
-        foreign.remove(&imported.map(|(slot, _)| slot).collect());
+        let mut foreign = self.foreign();
         let left = foreign.common(&self.moved);
         foreign.remove(&left);
         if !left.is_empty() {
@@ -432,6 +439,31 @@ impl MoveMachine {
         self.follow_log(now, effects);
     }
 
+    /// The slots of other shards that this one does not import.
+    fn foreign(&self) -> SlotRanges {
+        let mut foreign = SlotRanges::new();
+        let Some(shard) = self.topology.shard_of(self.config.me.node) else { return foreign };
+        let others = self.topology.shards.values().filter(|other| other.id != shard.id);
+        others.for_each(|other| foreign.extend(&other.slots));
+        let open = self.topology.moves.open_at(shard.id);
+        let imported = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
+        foreign.remove(&imported.map(|(slot, _)| slot).collect());
+        foreign
+    }
+
+    /// Keys that were left behind would come back to life if their slot returned.
+    fn discard_given_away(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
+        while let Some((_, slots)) =
+            self.given_away.pop_front_if(|(at, _)| now.since(*at) >= GIVEN_AWAY_GRACE)
+        {
+            let mut slots = slots.common(&self.foreign());
+            slots.remove(&self.moved);
+            if !slots.is_empty() {
+                record(&mut self.stages, effects, MoveRecord::Discard { slots });
+            }
+        }
+    }
+
     /// Forgets what it did as the master of an epoch. The keys that it staged stay; the next master decides about them.
     fn abandon(&mut self, effects: &mut Vec<MoveEffect>) {
         for &id in self.sources.keys() {
@@ -439,14 +471,21 @@ impl MoveMachine {
         }
         self.sources.clear();
         self.targets.clear();
+        self.given_away.clear();
         if !planted(Plant::MoveStagesOutliveEpoch) {
             self.stages = Stages::default();
         }
     }
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
+        let mut gone = self.mastered().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
         self.topology = topology;
         self.note_moved();
+        gone.remove(&self.moved);
+        self.mastered().into_iter().for_each(|(shard, _)| gone.remove(&shard.slots));
+        if !gone.is_empty() {
+            self.given_away.push_back((now, gone));
+        }
         // Deposed: nothing is resumed and nothing settled; the slots are refused by `admit`, and
         // the order to step down follows.
         if self.mastered().is_some() {

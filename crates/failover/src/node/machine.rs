@@ -81,6 +81,8 @@ pub struct NodeMachine {
     topology: Option<Arc<Topology>>,
     /// Since when the only topologies that arrive are outdated.
     behind_since: Option<Millis>,
+    /// Since when the sentinel that leads has an older version than this node.
+    leader_behind_since: Option<Millis>,
     /// What all sentinels support.
     features: Features,
     timing: Timing,
@@ -151,6 +153,7 @@ impl NodeMachine {
             started: now,
             topology: None,
             behind_since: None,
+            leader_behind_since: None,
             features: Features::NONE,
             timing: Timing::default(),
             voters: config.sentinels,
@@ -286,7 +289,8 @@ impl NodeMachine {
 
     /// Whether the sentinels know less than this node: their folders were lost, or restored from old copies.
     pub fn is_ahead(&self, now: Millis) -> bool {
-        self.behind_since.is_some_and(|since| now.since(since) >= BEHIND_GRACE)
+        let mut since = self.behind_since.into_iter().chain(self.leader_behind_since);
+        since.any(|since| now.since(since) >= BEHIND_GRACE)
     }
 
     fn me(&self) -> NodeId {
@@ -421,6 +425,10 @@ impl NodeMachine {
             return;
         }
         self.voters = self.voters.max(ack.voters);
+        if let Some((leaders, own)) = ack.leader_topology.zip(self.topology.as_ref()) {
+            let since = self.leader_behind_since.or(Some(now));
+            self.leader_behind_since = since.filter(|_| leaders < own.version);
+        }
         if ack.voters > 0 {
             self.features = ack.features;
         }
@@ -560,8 +568,8 @@ impl NodeMachine {
         self.plant_acks_of_others(ack, effects);
     }
 
-    /// "Promise this epoch." What is older than what was promised already, or than what the
-    /// topology says, is not answered: the heartbeats tell the leader where we are.
+    /// "Promise this epoch." What is older than what the topology says is not answered: the heartbeats tell the leader
+    /// where we are.
     fn on_prepare(
         &mut self,
         data: DataPlane,
@@ -571,8 +579,11 @@ impl NodeMachine {
     ) {
         let Some(shard) = self.shard().filter(|shard| shard.id == prepare.shard) else { return };
         let stale = self.wanted.shard == Some(shard.id) && prepare.epoch < self.wanted.epoch;
-        if prepare.epoch <= shard.epoch || stale {
+        if prepare.epoch <= shard.epoch {
             return;
+        }
+        if stale {
+            return self.answer_older_prepare(data, from, prepare, effects);
         }
         if let (Some(offset), Acting::Replica { epoch, link: LinkState::Up, .. }) =
             (prepare.catch_up, &self.acting)
@@ -583,6 +594,30 @@ impl NodeMachine {
             return;
         }
         self.promise(from, prepare, effects);
+    }
+
+    /// A later promise includes this one. The log is that far behind only after it was restored or rebuilt; without an
+    /// answer it would never find a master. Once it has one, confirmations raise the epoch to the promised one (rule 7).
+    fn answer_older_prepare(
+        &self,
+        data: DataPlane,
+        from: SentinelId,
+        prepare: Prepare,
+        effects: &mut Vec<NodeEffect>,
+    ) {
+        if matches!(self.acting, Acting::Halted { halting: None }) && self.is_kept() {
+            let history = History { epoch: self.history_epoch, offset: data.offset };
+            let Prepare { shard, epoch, .. } = prepare;
+            let prepared = Prepared {
+                from: self.member(),
+                shard,
+                epoch,
+                history,
+                master_gone: false,
+                was_master: false,
+            };
+            effects.push(NodeEffect::Send(from, ToSentinel::Prepared(prepared)));
+        }
     }
 
     fn on_caught_up(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {

@@ -349,6 +349,7 @@ impl SentinelMachine {
             seq: beat.seq,
             lease,
             features: self.features,
+            leader_topology: self.leading.as_ref().map(|_| self.topology.version),
         };
         let node = beat.from.node;
         effects.push(SentinelEffect::ToNode(node, ToNode::Ack(ack)));

@@ -26,7 +26,7 @@ use super::membership::{Acquaintances, runs_at};
 use super::network::Network;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::config::Hosted;
-use crate::say::Failure;
+use crate::say::{Failure, Limited};
 
 /// Who this sentinel is, where it keeps its log, and who else belongs to its group.
 #[derive(Debug, Clone)]
@@ -151,6 +151,8 @@ pub(super) struct Inner {
     pub(super) failure: Failure,
     /// The features of the other members.
     pub(super) announced: Mutex<Announced>,
+    /// Limits the warnings about a leader with a restored log.
+    pub(super) rolled_back: Mutex<Limited>,
     /// The highest term that another member has reported.
     pub(super) newest_term: AtomicU64,
     raft: Raft,
@@ -212,6 +214,7 @@ impl Group {
             meets: config.meets,
             announced: Mutex::new(Announced::read(&config.dir)),
             newest_term: AtomicU64::new(0),
+            rolled_back: Mutex::new(Limited::new(Duration::from_secs(30))),
             quorum: config.quorum,
             dir: config.dir,
             election: Duration::from_millis(config.election_ms.0),
@@ -340,7 +343,7 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
 }
 
 fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
-    let mut metrics = raft.metrics();
+    let (raft, mut metrics) = (raft.clone(), raft.metrics());
     let (tx, rx) = watch::channel(Status::default());
     tokio::spawn(async move {
         loop {
@@ -368,6 +371,12 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                 changed
             });
             if metrics.changed().await.is_err() {
+                // A panic leaves no last metrics behind.
+                if let Err(fatal) = raft.is_initialized().await
+                    && !matches!(fatal, Fatal::Stopped)
+                {
+                    failure.report(format!("the Raft group's member has failed: {fatal}"));
+                }
                 return;
             }
         }

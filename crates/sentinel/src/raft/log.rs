@@ -106,6 +106,11 @@ impl LogStore {
         last.or(inner.purged.map(|id| id.index())).unwrap_or(0)
     }
 
+    /// The last entry that is known to be committed.
+    pub(super) fn committed(&self) -> Option<LogIdOf<TypeConfig>> {
+        self.lock().committed
+    }
+
     /// The size of the entries that it holds.
     pub(super) fn bytes(&self) -> usize {
         self.lock().entries.values().map(|kept| kept.bytes).sum()

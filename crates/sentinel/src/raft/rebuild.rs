@@ -10,6 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::alias::{StoredMembershipOf, VoteOf};
+use openraft::entry::RaftEntry;
+use openraft::raft::AppendEntriesRequest;
 use openraft::vote::RaftLeaderId;
 use openraft::{LogId, Membership, Snapshot, SnapshotMeta, Vote};
 use slotward_cluster::{GENERATION_STEP, Topology};
@@ -84,6 +86,25 @@ impl Group {
         let own = self.inner.status.borrow().term;
         term / GENERATION_STEP
             < self.inner.newest_term.load(Ordering::Relaxed).max(own) / GENERATION_STEP
+    }
+
+    /// Refuses entries that contradict committed ones: a majority with restored folders has elected that leader. This
+    /// sentinel keeps the newer log, and the nodes that know it report the others as outdated.
+    pub(super) fn check_not_rolled_back(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), Status> {
+        let committed = self.inner.log.committed().max(self.inner.machine.applied());
+        let mut ids =
+            request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
+        if committed.is_some_and(|own| ids.any(|id| id.index() <= own.index() && id > own)) {
+            self.inner.rolled_back.lock().expect("no holder of this lock panics").warn(|| {
+"the leader lacks entries that the group has committed: most sentinels were restored from old folders. \
+Run `slotward cluster recover`".to_owned()
+});
+            return Err(Status::failed_precondition("the leader's log lacks committed entries"));
+        }
+        Ok(())
     }
 
     /// Refuses a request of an older generation.

@@ -63,6 +63,7 @@ impl RaftService for Group {
     async fn append_entries(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
         let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
+        self.check_not_rolled_back(&request)?;
         answer(&self.raft().append_entries(request).await.map_err(stopped)?)
     }
 

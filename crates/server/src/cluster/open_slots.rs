@@ -190,7 +190,7 @@ impl ExecutionContext<'_> {
 
     /// Whether commands that run as one may use these keys of a slot that is not simply served.
     fn route_keys(
-        &self,
+        &mut self,
         mut keys: Vec<&[u8]>,
         flags: Flags,
         is_asking: bool,
@@ -206,6 +206,11 @@ impl ExecutionContext<'_> {
         let is_there = |key: &&&[u8]| db.expires_at(&node.keyspace.key(key)).is_some();
         let found = keys.iter().filter(is_there).count();
         let is_asking = is_asking || flags.has(Flags::ASKING);
+        if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_set {
+            // `ASK` says that the keys have left. A successor that still had them would undo what the client does next.
+            self.conn.guard_in_slot(view.word);
+            self.conn.tell_up_to(Some(node.replication.end_of(slot)));
+        }
         match open {
             Open::Migrating(to) if found == 0 && !keys.is_empty() => {
                 let map = node.slot_map.load();

@@ -28,6 +28,10 @@ use crate::services::gates::Gates;
 /// What replies become whose time has run out. Nobody can say whether they will hold.
 const UNCONFIRMED: &str = "UNCONFIRMED it was executed, but not all in-sync replicas have it yet: it \
                            may be lost if this master fails";
+/// The same for an `ASK`, whose command was not executed.
+const ASK_UNCONFIRMED: &[u8] =
+    b"-TRYAGAIN not all in-sync replicas know yet that the keys have moved\r\n";
+
 /// Why writes are refused where nobody could keep the promise.
 pub(crate) const NO_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
@@ -254,6 +258,7 @@ fn unconfirmed(mut replies: &[u8]) -> Option<Vec<u8>> {
         let (_, len) = decode_value(replies).ok()??;
         let (reply, rest) = replies.split_at(len);
         match reply[0] {
+            b'-' if reply.starts_with(b"-ASK ") => out.extend_from_slice(ASK_UNCONFIRMED),
             b'-' | b'!' | b'>' => out.extend_from_slice(reply),
             _ => out.extend_from_slice(format!("-{UNCONFIRMED}\r\n").as_bytes()),
         }

@@ -157,7 +157,10 @@ fn sentinels_behind(facts: &Facts) -> Vec<Found> {
     let ahead = status.nodes().filter(|node| status.sentinels_empty || node.ahead == Some(true));
     let what = "nodes know a newer topology than the sentinels, whose folders were lost or restored from an old copy";
     let advice = format!("Leave the nodes and their folders as they are. {RECOVER}");
-    let nodes = ahead.map(|node| node.address.clone()).collect();
+    let mut nodes: Vec<String> = ahead.map(|node| node.address.clone()).collect();
+    if status.sentinels_empty && nodes.is_empty() {
+        nodes.extend(facts.nodes.iter().map(|node| node.address.clone()));
+    }
     found(Level::Serious, what, nodes, advice).into_iter().collect()
 }
 

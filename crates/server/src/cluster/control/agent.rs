@@ -45,6 +45,8 @@ const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
 /// Between two looks for masters without replicas.
 const ORPHANS_EVERY: Millis = Millis(1000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
+const NO_MAJORITY: &str = "NOQUORUM most sentinels do not answer, so no failover is possible: start them, or run \
+slotward cluster recover";
 /// Between two attempts to write the node's state.
 const STATE_RETRY: Duration = Duration::from_millis(200);
 
@@ -331,12 +333,7 @@ impl Agent {
             Input::Rebuild(to) => self.rebuild(to),
             Input::Duplicate => self.on_duplicate(),
             Input::Superseded(by) => self.on_superseded(by),
-            Input::Status(to) => {
-                let sentinels = self.by_reach();
-                tokio::task::spawn_local(async move {
-                    drop(to.send(streams::status(&sentinels).await.map(|status| status.json)));
-                });
-            }
+            Input::Status(to) => self.describe_status(to),
             Input::History { since_ms, count, to } => {
                 let sentinels = self.by_reach();
                 tokio::task::spawn_local(async move {
@@ -380,7 +377,7 @@ impl Agent {
     /// What happens is for the machine; some of it is looked at here before.
     fn on_event(&mut self, event: NodeEvent) {
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
-            let before = self.health.swap(Arc::clone(health));
+            let before = self.health.swap(self.as_seen_here(health));
             let has_lost = |health: &Health| {
                 self.machine.topology().is_some_and(|known| known.has_lost_shard(health))
             };
@@ -666,6 +663,9 @@ impl Agent {
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(to.send(Err(refusal.into()))),
+            Ok(changes::Plan::Failover(_)) if !self.hears_majority() => {
+                drop(to.send(Err(NO_MAJORITY.into())))
+            }
             Ok(changes::Plan::Failover(mode)) => {
                 self.step(NodeEvent::FailoverWished(mode));
                 drop(to.send(Ok("OK".to_owned())));

@@ -3,7 +3,7 @@
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use slotward_cluster::{Features, Member, OpenSlot, Shard, SlotRanges, Topology};
+use slotward_cluster::{Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_failover::{Entry, FailoverMode, NodeRole};
 use slotward_keyspace::{DbIndex, DbSet};
 use slotward_types::{Epoch, NodeId, Slot};
@@ -63,7 +63,7 @@ pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Pl
             }
             propose(Entry::Replicate { node, master })
         }
-        ClusterChange::Forget(other) => propose(Entry::Forget { by: node.node, node: other }),
+        ClusterChange::Forget(other) => forget(view, other),
         ClusterChange::Reset { hard: _ } => reset(view),
         ClusterChange::BumpEpoch => bump_epoch(view),
         ClusterChange::SetConfigEpoch(epoch) => {
@@ -138,6 +138,22 @@ fn open_slot(view: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Re
         return Ok(Plan::Done("OK".to_owned()));
     }
     propose(Entry::SetOpenSlot { by: view.me, slot: slot.get(), open })
+}
+
+/// A master that imports a slot owns none of it, but has the only copy of the keys that have moved.
+fn forget(view: &ChangeContext<'_>, other: NodeId) -> Result<Plan, String> {
+    let imported = view.topology.and_then(|topology| {
+        let shard = topology.shard_of(other).filter(|shard| shard.master.node == other)?;
+        topology.moves.open_at(shard.id).find(|(_, open)| matches!(open, OpenSlot::Importing(_)))
+    });
+    match imported {
+        Some((slot, _)) if super::health(view.node).of(other).liveness != Liveness::Failed => {
+            Err(format!(
+                "ERR The node is importing slot {slot}: finish that with redis-cli --cluster fix"
+            ))
+        }
+        _ => propose(Entry::Forget { by: view.me.node, node: other }),
+    }
 }
 
 fn flush_slots(view: &ChangeContext<'_>) -> Result<Plan, String> {

@@ -14,6 +14,7 @@ use super::agent::Input;
 use super::{NotChanged, changes, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
+use crate::durability::rollback;
 use crate::execution::{self, blocking};
 use crate::node::Node;
 use crate::platform::clock;
@@ -61,13 +62,21 @@ pub(super) struct DataPlaneControl {
     me: Member,
     /// The lease that the machine holds now.
     lease: Cell<Option<(Epoch, Millis)>>,
+    /// Whether the data are those of a master, and so not a copy.
+    was_master: Cell<bool>,
     /// The versions of what all nodes have alike that were last ordered, by kind.
     common: [Cell<u64>; CommonKind::ALL.len()],
 }
 
 impl DataPlaneControl {
     pub(super) fn new(node: Arc<Node>, me: Member) -> Rc<DataPlaneControl> {
-        Rc::new(DataPlaneControl { node, me, lease: Cell::new(None), common: Default::default() })
+        Rc::new(DataPlaneControl {
+            node,
+            me,
+            lease: Cell::new(None),
+            was_master: Cell::new(false),
+            common: Default::default(),
+        })
     }
 
     /// The machine holds this lease, or none. It reaches the workers only while the node has the
@@ -123,6 +132,9 @@ impl DataPlaneControl {
     }
 
     fn set_role(&self, master: bool, epoch: Epoch) {
+        if epoch > Epoch(0) {
+            self.was_master.set(master);
+        }
         self.node.role.set_role(master, epoch);
         blocking::on_role(&self.node);
         self.node.in_sync.tick();
@@ -172,7 +184,7 @@ impl DataPlaneControl {
                 node.barrier.run(|| node.search.take_common(version, &payload)).await;
             }
             Order::Empty { answer, to } => {
-                changes::empty(node).await;
+                let answer = self.empty().await.and(answer);
                 // The client may have gone.
                 drop(to.send(answer));
             }
@@ -197,6 +209,17 @@ impl DataPlaneControl {
             }
         }
         None
+    }
+
+    /// Removes the data of a node that has left its shard. Keys that a master still holds then are nowhere else.
+    async fn empty(&self) -> Result<(), NotChanged> {
+        let node = &self.node;
+        if self.was_master.get() && changes::has_keys(node) {
+            let saved = rollback::save_slots(node, &slotward_types::Slot::all().collect()).await;
+            saved.map_err(|error| format!("ERR {error:#}"))?;
+        }
+        changes::empty(node).await;
+        Ok(())
     }
 
     async fn release(&self, released: Released) {

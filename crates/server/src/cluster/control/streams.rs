@@ -255,8 +255,8 @@ impl Sentinel {
 
 /// A sentinel's document for operators.
 pub(super) struct Status {
-    pub(super) json: String,
-    pub(super) version: u64,
+    pub(super) document: serde_json::Value,
+    version: u64,
     /// Whether the sentinel hears a leader and a majority.
     pub(super) has_quorum: bool,
 }
@@ -269,7 +269,7 @@ pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
         let Ok(document) = serde_json::from_str::<serde_json::Value>(&json) else { continue };
         let has_quorum = document["quorum"].as_bool().unwrap_or(!document["leader"].is_null());
         let status =
-            Status { json, version: document["version"].as_u64().unwrap_or(0), has_quorum };
+            Status { version: document["version"].as_u64().unwrap_or(0), document, has_quorum };
         if has_quorum {
             return Some(status);
         }

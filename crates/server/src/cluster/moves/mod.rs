@@ -367,6 +367,8 @@ impl Shell {
                         MoveEvent::StageFailed(id)
                     });
                 });
+                // The machine notes where the piece ends in its next step, which must not see more than is flushed.
+                return Some(MoveEvent::Tick);
             }
             MoveEffect::RefuseStream { id, attempt } => {
                 self.answers.remove(&(id, attempt));

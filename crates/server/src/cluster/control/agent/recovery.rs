@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use slotward_cluster::Topology;
+use slotward_cluster::{Health, Liveness, Topology};
 use slotward_config::SentinelAddress;
 use slotward_failover::{ClusterEvent, Entry, EventKind};
 use slotward_types::Incarnation;
@@ -25,24 +25,45 @@ impl Agent {
         let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
             let status = streams::status(&sentinels).await;
-            let quorum = status.as_ref().is_some_and(|status| status.has_quorum);
-            let mut is_newer =
-                quorum && status.is_some_and(|status| status.version < topology.version);
-            if is_newer {
-                // A follower may be a moment behind its leader.
-                tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-                is_newer = streams::status(&sentinels)
-                    .await
-                    .is_some_and(|status| status.version < topology.version);
-            }
+            let quorum = status.is_some_and(|status| status.has_quorum);
             let nodes = topology.nodes.values().map(|node| {
                 let address = format!("{}:{}", node.host, node.port);
                 json!({"id": node.id.to_string(), "address": address, "tls_port": node.tls_port})
             });
             let nodes: Vec<_> = nodes.collect();
-            let document = json!({"version": topology.version, "ahead": is_ahead || is_newer, "quorum": quorum, "nodes": nodes});
+            let document = json!({"version": topology.version, "ahead": is_ahead, "quorum": quorum, "nodes": nodes});
             drop(to.send(Some(document.to_string())));
         });
+    }
+
+    /// Answers `SLOTWARD STATUS`. Sentinels that have lost their log do not know this node, so it adds that itself.
+    pub(super) fn describe_status(&self, to: oneshot::Sender<Option<String>>) {
+        let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
+        tokio::task::spawn_local(async move {
+            let document = streams::status(&sentinels).await.map(|status| {
+                let mut document = status.document;
+                if is_ahead && document["shards"].as_array().is_some_and(Vec::is_empty) {
+                    document["sentinels_empty"] = true.into();
+                }
+                document.to_string()
+            });
+            drop(to.send(document));
+        });
+    }
+
+    /// Whether streams are open to most of its sentinels.
+    pub(super) fn hears_majority(&self) -> bool {
+        self.streams.len() > self.sentinels.len() / 2
+    }
+
+    /// What a sentinel reports of the nodes. Without a majority a silent master is never declared failed, nor replaced.
+    pub(super) fn as_seen_here(&self, health: &Arc<Health>) -> Arc<Health> {
+        let mut health = Arc::clone(health);
+        if !self.hears_majority() {
+            let nodes = Arc::make_mut(&mut health).0.values_mut();
+            nodes.for_each(|node| node.waiting |= node.liveness == Liveness::Suspected);
+        }
+        health
     }
 
     /// Carries out `SLOTWARD REBUILD`, through this node's own sentinel if it has one.
