@@ -732,11 +732,11 @@ settings! {
     zone: String = "zone", "" => row(Text).alias(&["availability-zone"]).at_start();
     /// Bytes a second that a move of slots copies at most; 0 is without a limit.
     slot_migration_bytes_per_second: u64 = "slot-migration-bytes-per-second", "0" => row(Memory(0, MAX));
-    /// Whether a master that persists by snapshots alone saves one before slots that move to it are committed.
+    /// Whether a master without an AOF saves a snapshot before slots that move to it are committed.
     slot_migration_save: bool = "slot-migration-save", "yes" => row(Bool);
-    /// Whether a replica outside the in-sync set is promoted when no member of the set is left. Loses writes: for caches.
+    /// Whether a replica outside the in-sync set is promoted if no member is left. For caches.
     stale_replica_failover: bool = "stale-replica-failover", "no" => row(Bool);
-    /// Whether data that no other node is known to have are written to `rollback/` before they are discarded.
+    /// Whether data that no other node is known to have go to `rollback/` before they are discarded.
     rollback_files: bool = "rollback-files", "yes" => row(Bool);
     /// Seconds after which a rollback file is removed.
     rollback_max_age: u64 = "rollback-max-age", "604800" => row(Int(1, MAX));

@@ -418,10 +418,16 @@ fn the_status_document() {
     expect![[r#"
         {
           "epoch": 3,
+          "features": [
+            "forced-promotion",
+            "common-deltas",
+            "open-slots"
+          ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
           "me": "10.0.0.9:26371",
           "moves": [],
+          "quorum": true,
           "sentinels": [
             {
               "address": "10.0.0.9:26371",
@@ -462,9 +468,15 @@ fn the_status_document() {
               "members": [
                 {
                   "address": "10.0.0.1:6379",
+                  "ahead": false,
                   "connected": true,
                   "doing": "master",
                   "epoch": 3,
+                  "features": [
+                    "forced-promotion",
+                    "common-deltas",
+                    "open-slots"
+                  ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
                   "incarnation": 1,
@@ -476,6 +488,7 @@ fn the_status_document() {
                   "priority": 100,
                   "promotable": true,
                   "role": "master",
+                  "rollback_files": 2,
                   "serving": true,
                   "silence_ms": 40,
                   "state": "online",
@@ -485,9 +498,15 @@ fn the_status_document() {
                 },
                 {
                   "address": "10.0.0.1:6380",
+                  "ahead": false,
                   "connected": true,
                   "doing": "replica",
                   "epoch": 3,
+                  "features": [
+                    "forced-promotion",
+                    "common-deltas",
+                    "open-slots"
+                  ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",
                   "incarnation": 1,
@@ -499,6 +518,7 @@ fn the_status_document() {
                   "priority": 100,
                   "promotable": true,
                   "role": "replica",
+                  "rollback_files": 2,
                   "serving": false,
                   "silence_ms": 40,
                   "state": "online",

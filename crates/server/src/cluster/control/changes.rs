@@ -214,14 +214,13 @@ fn bump_epoch(view: &ChangeContext<'_>) -> Result<Plan, String> {
 
 fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     let shard = view.topology.and_then(|topology| topology.shard_of(view.me.node));
-    let shard = shard.filter(|shard| shard.master != view.me && view.role != NodeRole::Master);
-    let Some(shard) = shard else {
+    let is_halted =
+        view.role == NodeRole::Halted && shard.is_some_and(|shard| shard.master != view.me);
+    if view.role != NodeRole::Replica && !is_halted {
         return Err("ERR You should send CLUSTER FAILOVER to a replica".to_owned());
-    };
-    if force
-        && !shard.in_sync.members.contains(&view.me)
-        && !view.features.includes(Features::FORCED_PROMOTION)
-    {
+    }
+    let is_outside = shard.is_some_and(|shard| !shard.in_sync.members.contains(&view.me));
+    if force && is_outside && !view.features.includes(Features::FORCED_PROMOTION) {
         return Err("ERR this node is not in the in-sync set, and promoting it needs the feature forced-promotion: upgrade all sentinels first".to_owned());
     }
     if !force && !view.node.replication.is_in_sync() {

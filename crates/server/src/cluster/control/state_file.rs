@@ -161,17 +161,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_remembers_itself_and_counts_its_runs() {
+    fn a_node_remembers_itself_and_each_run_has_a_higher_number() {
         let folder = Folder::new("state");
         let first = StateFile::open(&folder.0, 7000, id(1)).unwrap();
-        assert_eq!((first.member().node, first.member().incarnation), (id(1), Incarnation(1)));
+        assert_eq!(first.member().node, id(1));
+        // As if the clock had been set back since a later run.
+        let later = Incarnation(first.member().incarnation.0 + (1 << 40));
+        first.raise_past(later).unwrap();
         let promised = NodeState { shard: Some(ShardId(3)), epoch: Epoch(9) };
         first.write(promised).unwrap();
         let twice = StateFile::open(&folder.0, 7000, id(2)).unwrap_err();
         assert!(twice.to_string().starts_with("another process runs with"), "{twice}");
         drop(first);
         let second = StateFile::open(&folder.0, 7000, id(2)).unwrap();
-        assert_eq!((second.member().node, second.member().incarnation), (id(1), Incarnation(2)));
+        assert_eq!(second.member().node, id(1));
+        assert!(second.member().incarnation > later);
         assert_eq!(second.state(), promised);
         let other = StateFile::open(&folder.0, 7001, id(2)).unwrap();
         assert_eq!(other.member().node, id(2), "another port is another node");

@@ -94,7 +94,7 @@ fn a_cluster_of_one_serves_at_once_and_after_a_restart() {
     assert!(second.served.contains(slot), "what was decided is on its disk");
     let map = second.slot_map.load_full();
     let shard = map.topology().shard_of(me().node).unwrap();
-    assert_eq!((shard.master.incarnation, shard.epoch), (Incarnation(2), Epoch(2)));
+    assert_eq!((shard.master, shard.epoch), (map.topology().nodes[&me().node].member(), Epoch(2)));
     let reset = ClusterChange::Reset { hard: false };
     assert_eq!(change(&second, &authority, reset), Ok("OK".to_owned()));
     assert!(!second.served.contains(slot));
