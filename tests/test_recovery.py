@@ -142,7 +142,7 @@ def test_a_stale_replica_is_promoted_and_the_lost_writes_are_replayed(form, grou
     if form == "cluster":
         plan = follow("The plan", replica, status=1)
         assert f"Promote {replica.address}" in plan and "--yes" in plan, plan
-        assert replica.info("replication")["role"] == "slave"
+        assert members(replica)[replica.address]["role"] == "replica"
     assert f"{replica.address} is the master" in follow("A stale replica", replica)
     expect(replica, KEYS)
     assert replica.call("EXISTS", *tail) == 0

@@ -3,10 +3,26 @@
 //! Versions do not tell: a sentinel group that was restored from old folders, or formed anew, uses the same numbers
 //! for other content. Counters that only rise do.
 
-use crate::topology::{CommonKind, Topology};
+use crate::topology::{CommonKind, Shard, TAKEOVERS_MAX, Takeover, Topology};
 
 /// A rebuilt sentinel group starts its versions and Raft terms at the next multiple of this.
 pub const GENERATION_STEP: u64 = 1_000_000_000;
+
+impl Shard {
+    /// Whether this can be a later state of `known`. A restored leader reaches the same epoch by confirming the master
+    /// that it remembers, so the last change of master has to be there, too.
+    fn follows(&self, known: &Shard) -> bool {
+        let has_takeover = known.last_takeover().is_none_or(|last| {
+            let is_same = |own: &Takeover| (own.epoch, own.to) == (last.epoch, last.to);
+            let is_forgotten =
+                self.takeovers.len() == TAKEOVERS_MAX && self.takeovers[0].epoch > last.epoch;
+            is_forgotten || self.takeovers.iter().any(is_same)
+        });
+        let is_later =
+            self.epoch > known.epoch || (self.epoch, self.master) == (known.epoch, known.master);
+        is_later && has_takeover && self.in_sync.version >= known.in_sync.version
+    }
+}
 
 impl Topology {
     /// How often the sentinel group was rebuilt.
@@ -19,11 +35,10 @@ impl Topology {
         if self.generation() != known.generation() {
             return self.generation() < known.generation();
         }
-        let has_older_shard = known.shards.values().any(|known| {
-            self.shards.get(&known.id).is_some_and(|shard| {
-                shard.epoch < known.epoch || shard.in_sync.version < known.in_sync.version
-            })
-        });
+        let has_older_shard = known
+            .shards
+            .values()
+            .any(|known| self.shards.get(&known.id).is_some_and(|shard| !shard.follows(known)));
         let is_older = |kind| self.common(kind).version < known.common(kind).version;
         has_older_shard
             || self.shards_ever < known.shards_ever

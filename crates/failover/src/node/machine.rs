@@ -416,6 +416,8 @@ impl NodeMachine {
             ToNode::Topology(topology) => self.on_topology(now, topology, effects),
             // For the shell, which shows it.
             ToNode::Health(_) => {}
+            // The verdict of sentinels with an outdated log would be ignored, and the node halted for good.
+            ToNode::Prepare(_) if self.is_ahead(now) => {}
             ToNode::Prepare(prepare) => self.on_prepare(data, from, prepare, effects),
         }
     }
@@ -445,7 +447,8 @@ impl NodeMachine {
     }
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<NodeEffect>) {
-        if self.topology.as_ref().is_some_and(|known| known.version >= topology.version) {
+        let version = self.topology.as_ref().map(|known| known.version);
+        if version > Some(topology.version) {
             return;
         }
         // Acting on it would serve slots that have moved away, and discard those that have arrived.
@@ -453,6 +456,10 @@ impl NodeMachine {
         let is_placed = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
         if known.filter(is_placed).is_some_and(|known| topology.is_behind(known)) {
             self.behind_since.get_or_insert(now);
+            return;
+        }
+        // Only now: a restored log may have reached the same version by other entries.
+        if version == Some(topology.version) {
             return;
         }
         self.behind_since = None;

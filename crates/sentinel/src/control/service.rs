@@ -20,11 +20,13 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Control, Message, OUTBOX, PROPOSE_TIMEOUT, Peers, propose, refused};
-use crate::raft::{Group, Member};
+use super::{Control, Message, OUTBOX, PROPOSE_TIMEOUT, Peers, SentinelView, propose, refused};
+use crate::raft::{Group, Member, history_entry};
 use crate::status;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// In this time a follower has applied what its leader has committed.
+const APPLY_WAIT: Duration = Duration::from_millis(500);
 const PROPOSE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Farther than anything on Earth: who says more waits somewhere else.
 const ROUND_TRIP_MS_MAX: u32 = 1000;
@@ -45,6 +47,21 @@ impl ControlService {
     /// The service in front of this task and this member of the group.
     pub(crate) fn new(control: Control, group: Group, peers: Peers, me: Member) -> Self {
         ControlService { control, group, peers, me, streams_ever: Arc::default() }
+    }
+
+    /// Whether the group needs no rebuilding: it commits an entry that this sentinel applies, and knows all that a node
+    /// with this topology does. That a leader answers is not enough: it may have a restored log.
+    async fn is_whole(&self, of_node: &Topology) -> bool {
+        let (no_events, applied) = ((history_entry(&[]), ""), self.group.applied_index());
+        let reply =
+            propose::anywhere(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;
+        let Ok(ProposeReply { outcome: Some(Outcome::Applied(leaders)) }) = reply else {
+            return false;
+        };
+        tokio::time::sleep(APPLY_WAIT).await;
+        let is_current =
+            |view: SentinelView| leaders >= of_node.version && !view.topology.is_behind(of_node);
+        self.group.applied_index() > applied && self.control.view().await.is_some_and(is_current)
     }
 }
 
@@ -144,11 +161,7 @@ impl Service for ControlService {
         let topology =
             topology.ok_or_else(|| Status::invalid_argument("the topology is missing"))?;
         let topology = Topology::try_from(topology).map_err(refused)?;
-        let view = self.control.view().await;
-        let view = view.ok_or_else(|| Status::unavailable("this sentinel is stopping"))?;
-        let knows_as_much =
-            view.topology.version >= topology.version && !view.topology.is_behind(&topology);
-        if view.can_decide() && knows_as_much {
+        if self.is_whole(&topology).await {
             return Err(Status::failed_precondition(
                 "the sentinels have a majority and a current topology",
             ));

@@ -256,6 +256,11 @@ impl Group {
         self.inner.log_end
     }
 
+    /// The last entry that this sentinel has applied.
+    pub(crate) fn applied_index(&self) -> Option<u64> {
+        self.inner.machine.applied().map(|id| id.index())
+    }
+
     /// What happened to the cluster, as far as the log has it.
     pub(crate) fn history(&self) -> Arc<ClusterHistory> {
         self.inner.machine.history()

@@ -31,7 +31,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// A sentinel that refuses this run for so long hears another process: one that has ended is silent sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
-const REBUILD_TIMEOUT: Duration = Duration::from_secs(15);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPOLOGY_BYTES_MAX: usize = 64 << 20;
 /// How long sentinels may take to decide.
 pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
