@@ -209,7 +209,15 @@ impl Access {
         let found = match client.text(&["CLUSTER", "NODES"]) {
             Ok(text) => Ok(of_cluster(&told_by(&address, &text))),
             Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
-                of_group(&address, &client.text(&["INFO", "replication"])?)
+                let info = client.text(&["INFO", "replication"])?;
+                let mut group = of_group(&address, &info)?;
+                if field(&info, "master_port") == Some("0") {
+                    // It has started while its group has no master, and follows none.
+                    let shard = &mut group.shards[0];
+                    shard.master = last_master(&mut client, &address).unwrap_or(address);
+                    shard.replicas.retain(|replica| *replica != shard.master);
+                }
+                anyhow::Ok(group)
             }
             Err(error) => Err(error.into()),
         }?;
@@ -261,6 +269,16 @@ fn of_cluster(lines: &[NodeLine]) -> Topology {
         .collect();
     shards.sort_by_key(|shard| shard.slots[0]);
     Topology { is_cluster: true, shards }
+}
+
+/// The master that the sentinels have on record for the group of the node at this address.
+fn last_master(client: &mut Client, address: &str) -> Option<String> {
+    let status: serde_json::Value =
+        serde_json::from_str(&client.text(&["SLOTWARD", "STATUS"]).ok()?).ok()?;
+    let mut groups =
+        status["shards"].as_array()?.iter().filter_map(|shard| shard["members"].as_array());
+    let members = groups.find(|members| members.iter().any(|node| node["address"] == address))?;
+    members[0]["address"].as_str().map(str::to_owned)
 }
 
 /// A master and its replicas, as one of them tells it.

@@ -32,4 +32,4 @@ pub use payload::{
 };
 pub use peer::{Peer, Replconf, Wanted, parse_psync};
 pub use reader::{LogReader, ReaderLost};
-pub use stream::{StreamError, StreamLimits, StreamParser, Unit, Units};
+pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};

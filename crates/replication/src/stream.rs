@@ -33,6 +33,9 @@ pub struct StreamLimits {
     pub annotated: bool,
 }
 
+/// In a rollback file, the annotation before a command or transaction that was part of a slot move.
+pub const SLOT_MOVE_MARK: &[u8] = b"#SLOT-MOVE\r\n";
+
 /// An annotation is shorter; what is longer is damage.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 

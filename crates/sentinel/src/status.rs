@@ -21,6 +21,7 @@
 //!     "state": "ok" | "failing over" | "down" | "waiting",
 //!                               waiting: the master is heard and does not accept writes
 //!     "slots": [[first, last], ...], "slots_count",
+//!     "importing": [slot, ...],  slots that arrive key by key
 //!     "master": node id, "promotable_version",
 //!     "takeovers": [ {"epoch", "from": node id, "to": node id,
 //!                     "taken", "end",   what the old master executed between these offsets is lost
@@ -50,7 +51,7 @@
 //! ```
 
 use serde_json::{Value, json};
-use slotward_cluster::{Liveness, Node, Shard, Takeover};
+use slotward_cluster::{Liveness, Node, OpenSlot, Shard, Takeover};
 use slotward_failover::{LinkState, NodeRole};
 use slotward_types::NodeId;
 
@@ -69,8 +70,8 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "epoch": topology.current_epoch().0,
         "slots_assigned": topology.slots_assigned(),
         "quorum": view.can_decide(),
-    "features": view.features.names(),
-    "term": view.group.term,
+        "features": view.features.names(),
+        "term": view.group.term,
         "leader": leader.map(|leader| &leader.resp),
         "me": me.resp,
         "timing": {
@@ -135,6 +136,8 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
             value
         })
         .collect();
+    let open = view.topology.moves.open_at(shard.id);
+    let importing = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
     json!({
         "id": shard.id.0,
         "name": shard.name,
@@ -143,6 +146,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         "state": shard_state(view, shard),
         "slots": shard.slots.ranges(),
         "slots_count": shard.slots.count(),
+        "importing": importing.map(|(slot, _)| slot.get()).collect::<Vec<_>>(),
         "master": shard.master.node.to_string(),
         "promotable_version": shard.in_sync.version,
         "takeovers": shard.takeovers.iter().map(takeover).collect::<Vec<_>>(),
@@ -169,8 +173,8 @@ pub(crate) fn shard_state(view: &SentinelView, shard: &Shard) -> &'static str {
         Some(status) if status.failing_over => "failing over",
         Some(status) if status.sdown || status.odown => "down",
         Some(status) if status.heartbeat.as_ref().is_some_and(|beat| beat.serving) => "ok",
-        Some(_) => "waiting",
-        None => "down",
+        Some(status) if status.connected => "waiting",
+        _ => "down",
     }
 }
 

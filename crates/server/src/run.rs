@@ -82,12 +82,8 @@ pub fn run(
     replication::start(&node);
     control::start(&node)?;
     node.loading.end();
-    node.spawn_on(0, timers::run);
-    (0..workers).for_each(|worker| node.spawn_on(worker, expiry::run));
+    start_tasks(&node, &settings);
     let port = settings.port;
-    if !settings.recovery_password.is_empty() {
-        node.spawn_on(0, |worker| acl::recover(worker.node.clone()));
-    }
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
@@ -104,6 +100,16 @@ pub fn run(
     tracing::warn!("Slotward is now ready to exit, bye bye...");
     node.shutdown.leave_open();
     Ok(())
+}
+
+/// Starts the background tasks of the workers.
+fn start_tasks(node: &Node, settings: &Settings) {
+    node.spawn_on(0, timers::run);
+    node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));
+    (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, expiry::run));
+    if !settings.recovery_password.is_empty() {
+        node.spawn_on(0, |worker| acl::recover(worker.node.clone()));
+    }
 }
 
 /// Goes into the node's folder, where it finds its group of sentinels and which settings it shares.

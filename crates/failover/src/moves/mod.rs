@@ -479,6 +479,16 @@ impl MoveMachine {
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
         let mut gone = self.mastered().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
+        // Keys that came from a shard that is gone would stay here unseen.
+        let open = self
+            .mastered()
+            .into_iter()
+            .flat_map(|(shard, _)| self.topology.moves.open_at(shard.id));
+        for (slot, open) in open {
+            if matches!(open, OpenSlot::Importing(from) if !topology.shards.contains_key(&from)) {
+                gone.insert(slot);
+            }
+        }
         self.topology = topology;
         self.note_moved();
         gone.remove(&self.moved);

@@ -76,6 +76,21 @@ impl Picture<'_> {
         self.topology.nodes.get(&node).map(|node| node.member())
     }
 
+    /// Whether a new, empty node runs at this one's address, which means that its folder is gone.
+    fn is_replaced(&self, now: Millis, node: NodeId) -> bool {
+        let Some(old) = self.topology.nodes.get(&node) else { return false };
+        let is_empty = |id| {
+            let beat = self.nodes.get(id).and_then(|watched| watched.heartbeat.as_ref());
+            beat.is_some_and(|beat| beat.history.epoch == Epoch(0))
+        };
+        !self.hears(now, old.member())
+            && self.topology.nodes.values().any(|new| {
+                (&new.host, new.port) == (&old.host, old.port)
+                    && self.hears(now, new.member())
+                    && is_empty(&new.id)
+            })
+    }
+
     fn priority(&self, node: NodeId) -> u32 {
         self.topology.nodes.get(&node).map_or(0, |node| node.priority)
     }
@@ -89,7 +104,7 @@ enum Why {
     HandOver { to: NodeId },
     /// Somebody asked, and the master is not asked.
     Forced { to: Option<NodeId> },
-    /// An operator has named a member outside the in-sync set.
+    /// An operator has named a member that is outside the in-sync set, or has priority 0.
     Takeover { to: NodeId },
     /// The same master goes on: the epoch was revoked or promised away (rule 7).
     Confirm,
@@ -341,7 +356,8 @@ fn outside_the_set(
     request: FailoverRequest,
 ) -> Option<NodeId> {
     let run = picture.run_of(request.to?)?;
-    let is_outside = !shard.in_sync.members.contains(&run) && shard.members.contains(&run.node);
+    let is_eligible = shard.in_sync.members.contains(&run) && picture.priority(run.node) > 0;
+    let is_outside = !is_eligible && run != shard.master && shard.members.contains(&run.node);
     let is_possible = picture.features.includes(Features::FORCED_PROMOTION);
     (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(run.node)
 }
@@ -551,13 +567,17 @@ impl Failover {
         }
     }
 
-    /// Who is promoted from outside the in-sync set: the member that an operator has named, or after a while the best one
-    /// with `stale-replica-failover`. It has made no promise, so the master's lease from other replicas is waited out.
+    /// Who is promoted from outside the in-sync set: the member that an operator has named, or after a while one that has
+    /// the best copy or `stale-replica-failover`. It has made no promise, so the master's lease from other replicas is
+    /// waited out.
     fn choose_forced(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
         let timing = &picture.topology.timing;
-        let is_willing = |node: NodeId| {
+        let is_willing = |answer: &Prepared| {
+            let node = answer.from.node;
             let beat = picture.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
-            picture.priority(node) > 0 && beat.is_some_and(|beat| beat.stale_failover)
+            let accepts_loss = beat.is_some_and(|beat| beat.stale_failover);
+            picture.priority(node) > 0
+                && (accepts_loss || self.has_best_copy(now, picture, shard, answer))
         };
         let (wait, named) = match self.why {
             Why::Takeover { to } => (timing.promise(), Some(to)),
@@ -565,7 +585,7 @@ impl Failover {
             _ => return Decision::Wait,
         };
         let is_meant = |answer: &&Prepared| {
-            named.map_or_else(|| is_willing(answer.from.node), |to| answer.from.node == to)
+            named.map_or_else(|| is_willing(answer), |to| answer.from.node == to)
         };
         let candidates: Vec<Prepared> =
             self.answered(picture, shard).filter(is_meant).copied().collect();
@@ -580,6 +600,34 @@ impl Failover {
             return Decision::Wait;
         }
         Decision::Commit(self.best(picture, shard, &candidates).from, Basis::Forced)
+    }
+
+    /// Whether a restarted member of the in-sync set has all data that are left of the set: every other member has
+    /// answered with no more, or has lost its folder.
+    fn has_best_copy(
+        &self,
+        now: Millis,
+        picture: &Picture<'_>,
+        shard: &Shard,
+        own: &Prepared,
+    ) -> bool {
+        let (set, answers) = (&shard.in_sync.members, || self.answered(picture, shard));
+        let is_accounted_for = |run: &Member| {
+            answers().any(|answer| answer.from.node == run.node)
+                || picture.is_replaced(now, run.node)
+        };
+        // A log on disk leaves out the pings at the end of the stream.
+        let last_write = |answer: &Prepared| {
+            let beat =
+                picture.nodes.get(&answer.from.node).and_then(|watched| watched.heartbeat.as_ref());
+            let beat =
+                beat.filter(|beat| set.contains(&beat.from) && beat.history == answer.history);
+            beat.map_or(answer.history, |beat| History { offset: beat.written, ..beat.history })
+        };
+        set.iter().any(|run| run.node == own.from.node)
+            && own.history.offset > ReplOffset(0)
+            && set.iter().all(is_accounted_for)
+            && answers().all(|answer| last_write(answer) <= own.history)
     }
 
     /// Whether every member that is heard has answered. A master that a majority cannot hear is not

@@ -40,14 +40,16 @@ pub(super) fn set_open(
     Ok(vec![Change::Slots(id)])
 }
 
-/// After every entry: a slot that has changed its owner migrates or is imported no more.
+/// After every entry: a move key by key ends when the slot changes its owner, or the other shard is gone.
 pub(super) fn close_settled(topology: &mut Topology) {
     let shards = &topology.shards;
     topology.moves.open.retain(|(id, slot), open| {
+        let (OpenSlot::Migrating(other) | OpenSlot::Importing(other)) = *open;
         let shard = shards.get(id).zip(Slot::new((*slot).into()).ok());
-        shard.is_some_and(|(shard, slot)| {
-            shard.slots.contains(slot) == matches!(open, OpenSlot::Migrating(_))
-        })
+        shards.contains_key(&other)
+            && shard.is_some_and(|(shard, slot)| {
+                shard.slots.contains(slot) == matches!(open, OpenSlot::Migrating(_))
+            })
     });
 }
 

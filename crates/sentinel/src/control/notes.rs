@@ -26,6 +26,10 @@ pub(super) struct Notes {
     proposed: Vec<(Millis, ClusterEvent)>,
     /// Whether the log may have some of them, from another sentinel or from a proposal of unknown fate.
     are_doubtful: bool,
+    /// Whether an empty proposal is in flight.
+    is_syncing: bool,
+    /// Whether the last proposal of this term has been applied, and so everything before it.
+    is_current: bool,
     leads: bool,
 }
 
@@ -65,9 +69,15 @@ impl Notes {
             Leader::Nobody => return None,
         }
         self.are_doubtful |= !led;
+        self.is_current &= led;
         let is_due = self.pending.front().is_some_and(|(at, _)| now.since(*at) >= GATHER);
-        if !is_due || !self.proposed.is_empty() {
+        if !is_due || self.is_syncing || !self.proposed.is_empty() {
             return None;
+        }
+        if self.are_doubtful && !self.is_current {
+            // Earlier entries may not be applied yet. They are once an empty one behind them is.
+            self.is_syncing = true;
+            return Some(Vec::new());
         }
         if std::mem::take(&mut self.are_doubtful) {
             let history = history();
@@ -82,6 +92,7 @@ impl Notes {
     /// What became of the last proposal. What the log may not have is proposed again.
     pub(super) fn on_proposed(&mut self, is_kept: bool) {
         let proposed = std::mem::take(&mut self.proposed);
+        (self.is_syncing, self.is_current) = (false, is_kept);
         if !is_kept {
             self.are_doubtful = true;
             proposed.into_iter().rev().for_each(|event| self.pending.push_front(event));
@@ -143,10 +154,18 @@ mod tests {
             history.add(1, vec![ClusterEvent { at_ms, ..silent("a") }]);
             Arc::new(history)
         };
+        assert_eq!(
+            notes.due(Millis(10_300), Leader::Me, empty),
+            Some(Vec::new()),
+            "it is not applied yet"
+        );
+        notes.on_proposed(true);
         assert_eq!(texts(notes.due(Millis(10_400), Leader::Me, known)), ["b"]);
         notes.add(Millis(10_500), silent("c"));
         assert_eq!(notes.due(Millis(11_000), Leader::Me, known), None, "one after the other");
         notes.on_proposed(false);
+        assert_eq!(notes.due(Millis(11_050), Leader::Me, known), Some(Vec::new()));
+        notes.on_proposed(true);
         assert_eq!(texts(notes.due(Millis(11_100), Leader::Me, known)), ["b", "c"]);
         notes.on_proposed(true);
         assert!(notes.fresh().is_empty());

@@ -19,6 +19,7 @@ use slotward_types::{NodeId, Slot};
 
 use crate::execution::execute::ExecutionContext;
 use crate::node::Node;
+use crate::platform::clock;
 
 /// Where a slot goes, or comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub(crate) struct OpenSlots {
     open: Mutex<BTreeMap<Slot, (Open, Origin)>>,
     /// Slots of another shard that the last `DELSLOTS` here has named.
     disowned: Mutex<SlotRanges>,
+    /// The last slot that changed its owner while it was migrating.
+    last_left: Mutex<Option<Slot>>,
 }
 
 /// Where the state of a slot is kept.
@@ -52,6 +55,11 @@ impl OpenSlots {
     /// Whether the slot is moved by hand.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
         self.get(slot).is_some()
+    }
+
+    /// Whether the slot is moved by hand, or is the last that has left in this way.
+    pub(crate) fn is_or_was_open(&self, slot: Slot) -> bool {
+        self.is_open(slot) || *self.last_left.lock() == Some(slot)
     }
 
     /// Lets the next `ADDSLOTS` take these slots from their owner.
@@ -104,7 +112,18 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     // Not by who may serve at this moment: a master that is confirmed anew goes on with what it does.
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
+    if let Some(shard) = shard {
+        node.moves.replica_slots.on_topology(
+            clock::boot_now(),
+            node.replication.staleness(),
+            &shard.slots,
+        );
+    }
     slots.retain(|slot, (open, origin)| {
+        if matches!(open, Open::Migrating(_)) && !is_ours(slot) {
+            *node.open_slots.last_left.lock() = Some(*slot);
+            node.moves.note_removal(*slot);
+        }
         *origin == Origin::ThisNode && matches!(open, Open::Migrating(_)) == is_ours(slot)
     });
     if let Some(shard) = shard.filter(|shard| Some(shard.master.node) == map.me()) {

@@ -470,6 +470,9 @@ const PERSISTENCE: &[Field] = &[
     ("slotward_last_backup_time", |seen| {
         seen.node.backed_up_at.load(Ordering::Relaxed).to_string()
     }),
+    ("slotward_disk_free_bytes", |seen| {
+        seen.node.saves.state().disk_free_bytes.map_or(-1, i128::from).to_string()
+    }),
     ("rdb_last_bgsave_status", |seen| {
         if seen.node.saves.has_failed() { "err" } else { "ok" }.to_owned()
     }),

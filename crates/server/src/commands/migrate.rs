@@ -13,11 +13,13 @@ use slotward_commands::{
 use slotward_keyspace::{Db, Locked, SlotGuard, Watch};
 use slotward_resp::{Args, OwnedArgs, Value, encode_command};
 use slotward_tls::Wire;
+use slotward_types::Epoch;
 use tokio::time::timeout;
 
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::platform::clock;
 use crate::services::cached_sockets::Purpose;
+use crate::services::fencing::Token;
 
 /// How often a key is sent that changes meanwhile, before those who change it have to wait.
 const TRIES: usize = 3;
@@ -302,6 +304,16 @@ fn take_away(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, parcel: &Par
     true
 }
 
+/// `SLOTWARD FENCE node-id epoch attempt`
+pub(super) fn fence(call: &mut NodeCall<'_>) -> Result<(), CmdError> {
+    let source = call.text(2).parse().map_err(|_| CmdError::text("ERR invalid node id"))?;
+    let number = |index| u64::try_from(call.int(index)?).map_err(|_| CmdError::NotAnInteger);
+    call.conn.fence =
+        Some(Box::new(Token { source, epoch: Epoch(number(3)?), attempt: number(4)? }));
+    call.reply.ok();
+    Ok(())
+}
+
 // --- the other server
 
 struct Target {
@@ -323,20 +335,23 @@ impl Target {
     ) -> Result<Vec<Value>, CmdError> {
         let sockets = &call.node.cached_sockets;
         let mut kept = sockets.take(Purpose::Keys, &self.host, self.port);
-        let out = self.commands(options, parcels, replaces);
+        let token = self.token(call);
+        let out = self.commands(options, token, parcels, replaces);
         loop {
             let was_kept = kept.is_some();
             let mut client = match kept.take() {
                 Some(stream) => RespClient::new(stream, self.patience),
                 None => self.connect(call).await?,
             };
-            let first = usize::from(options.login.is_some()) + 1;
+            let first = usize::from(options.login.is_some()) + 1 + usize::from(token.is_some());
             let exchange = client.exchange(&out, first + parcels.len());
             match timeout(self.patience, exchange).await {
                 Ok(Ok(mut replies)) => {
                     let stream = client.into_parts().0;
                     sockets.keep(Purpose::Keys, &self.host, self.port, stream);
                     let of_keys = replies.split_off(first);
+                    // An older node does not know tokens.
+                    replies.truncate(first - usize::from(token.is_some()));
                     if let Some(Value::Error(text)) =
                         replies.iter().find(|reply| matches!(reply, Value::Error(_)))
                     {
@@ -347,6 +362,7 @@ impl Target {
                 // It may have been closed long ago, with nothing sent over it.
                 Ok(Err(_)) if was_kept => {}
                 _ => {
+                    call.node.moves.fencing.on_timeout();
                     return Err(CmdError::text(
                         "IOERR error or timeout reading from target instance",
                     ));
@@ -363,7 +379,25 @@ impl Target {
             .map_err(|_| CmdError::text("IOERR error or timeout connecting to the client"))
     }
 
-    fn commands(&self, options: &Options, parcels: &[Parcel], replaces: bool) -> Vec<u8> {
+    /// The fencing token, if the target may be a node of this cluster.
+    fn token(&self, call: &NodeCall<'_>) -> Option<Token> {
+        let map = call.node.slot_map.load();
+        let mut ports = map
+            .topology()
+            .nodes
+            .values()
+            .flat_map(|node| [node.port_for(false), node.port_for(true)]);
+        let source = map.me().filter(|_| self.is_cluster && ports.any(|port| port == self.port))?;
+        Some(Token { source, epoch: call.word.epoch(), attempt: call.node.moves.fencing.attempt() })
+    }
+
+    fn commands(
+        &self,
+        options: &Options,
+        token: Option<Token>,
+        parcels: &[Parcel],
+        replaces: bool,
+    ) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some((user, password)) = &options.login {
             let words = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
@@ -371,6 +405,16 @@ impl Target {
             encode_command(&mut out, words);
         }
         encode_command(&mut out, [&b"SELECT"[..], self.db.to_string().as_bytes()]);
+        if let Some(Token { source, epoch, attempt }) = token {
+            let words = [
+                "SLOTWARD",
+                "FENCE",
+                &source.to_string(),
+                &epoch.0.to_string(),
+                &attempt.to_string(),
+            ];
+            encode_command(&mut out, words.map(str::as_bytes));
+        }
         let name: &[u8] = if self.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
         for parcel in parcels {
             let ttl = parcel.ttl.to_string();

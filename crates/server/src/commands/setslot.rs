@@ -10,6 +10,7 @@ use slotward_types::{NodeId, Slot};
 
 use super::cluster::{needs_cluster, slot, text_error};
 use crate::cluster::control::{ClusterChange, has_keys_in};
+use crate::cluster::moves::flush::confirm_removals;
 use crate::cluster::open_slots::{self, Open};
 use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::node::Node;
@@ -113,13 +114,18 @@ async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
 }
 
 /// What the slot held here when it left by a move is gone before it comes back.
-async fn emptied(node: &Node, slot: Slot) -> Result<(), CmdError> {
+async fn emptied(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
     let until = Instant::now() + MASTER_PATIENCE;
     while node.moves.hides(slot) {
         if Instant::now() >= until {
             return Err(text_error(format!("ERR slot {slot} is being moved already")));
         }
         tokio::time::sleep(MASTER_PAUSE).await;
+    }
+    if !confirm_removals(node, slot).await {
+        return Err(text_error(format!(
+            "ERR the disk or a replica may still have old keys of slot {slot}: see the log"
+        )));
     }
     Ok(())
 }

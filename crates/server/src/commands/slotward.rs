@@ -46,6 +46,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ),
     &[
         NodeCommand::new(
+            sub("fence", 5, "Sets the fencing token for the keys that MIGRATE sends next.",
+                &[Arg::string("node-id"), Arg::integer("epoch"), Arg::integer("attempt")]),
+            Handler::Immediate(super::migrate::fence),
+        ),
+        NodeCommand::new(
             sub(
                 "attend",
                 -6,

@@ -7,14 +7,16 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use anyhow::Context;
-use slotward_cluster::SlotRanges;
+use slotward_cluster::{OpenSlot, SlotRanges};
+use slotward_keyspace::DbIndex;
 use slotward_persist::{Disk, Replacement};
-use slotward_replication::Unit;
+use slotward_replication::{SLOT_MOVE_MARK, Unit};
 use slotward_resp::encode_command;
 use slotward_system::Folder;
 use slotward_types::Slot;
 
 use super::snapshot::{Target, begin_save_of};
+use crate::execution::apply::slot_of_unit;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::services::rollback;
@@ -24,6 +26,53 @@ pub(crate) struct Commands {
     file: BufWriter<Replacement>,
     db: Option<u16>,
     count: u64,
+    moves: MoveFilter,
+}
+
+/// Recognises what slot moves have written. Replayed, it would overwrite or delete the keys of the slot's owner.
+struct MoveFilter {
+    node: Arc<Node>,
+    /// The slots that the shard owned or imported when its epoch ended. Their owner has all writes to the others.
+    own: SlotRanges,
+    /// Those that were leaving. A removal there may only mean that the key has moved.
+    leaving: SlotRanges,
+}
+
+impl MoveFilter {
+    fn new(node: Arc<Node>) -> MoveFilter {
+        let (mut own, mut leaving) = (SlotRanges::full(), SlotRanges::new());
+        let history = node.replication.history().filter(|_| node.is_cluster());
+        let current = Arc::clone(node.slot_map.load().topology());
+        let topology = node.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
+        if let Some(shard) = history.and_then(|(id, _)| topology.shards.get(&id)) {
+            own.clone_from(&shard.slots);
+            for (slot, open) in topology.moves.open_at(shard.id) {
+                match open {
+                    OpenSlot::Importing(_) => own.insert(slot),
+                    OpenSlot::Migrating(_) => leaving.insert(slot),
+                }
+            }
+            // The node may have crashed before it stored the commit.
+            for (id, begun) in &topology.moves.running {
+                match current.moves.arrived.get(id) {
+                    Some(arrival) if arrival.shard == shard.id => own.extend(&arrival.slots),
+                    Some(arrival) => own.remove(&arrival.slots),
+                    None if begun.source == shard.id => leaving.extend(&begun.slots),
+                    None => {}
+                }
+            }
+        }
+        MoveFilter { node, own, leaving }
+    }
+
+    fn matches(&self, unit: &Unit<'_>) -> bool {
+        let commands: Vec<_> = unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
+        let only_removes =
+            || commands.iter().all(|(_, args)| matches!(&args[0], b"DEL" | b"UNLINK"));
+        slot_of_unit(&self.node, &commands).is_some_and(|slot| {
+            !self.own.contains(slot) || (self.leaving.contains(slot) && only_removes())
+        })
+    }
 }
 
 impl Commands {
@@ -33,6 +82,9 @@ impl Commands {
             return Ok(());
         }
         let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
+        if self.moves.matches(unit) {
+            bytes.extend_from_slice(SLOT_MOVE_MARK);
+        }
         for (index, (db, args)) in unit.commands().enumerate() {
             if self.db.replace(db) != Some(db) {
                 encode_command(&mut bytes, [b"SELECT".as_slice(), db.to_string().as_bytes()]);
@@ -96,7 +148,8 @@ pub(crate) async fn save_commands(
         let Some((disk, name)) = prepare(&node, "tail", &what)? else { return Ok(true) };
         let temporary = super::snapshot::temporary_name(node.live.load().settings.port);
         let file = BufWriter::new(Replacement::begin(disk, &temporary)?);
-        let mut commands = Commands { file, db: None, count: 0 };
+        let mut commands =
+            Commands { file, db: None, count: 0, moves: MoveFilter::new(Arc::clone(&node)) };
         let is_complete = source(&node, &mut commands)?;
         if is_complete && commands.count > 0 {
             commands.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(&name)?;

@@ -24,6 +24,8 @@ const RETRY_S: i64 = 5;
 const STOP_WAIT: Duration = Duration::from_millis(10);
 /// The same for an empty file, for which somebody waits with every `FLUSHALL`.
 const EMPTY_WAIT: Duration = Duration::from_millis(1);
+/// Between two measurements of the free disk space.
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
 const STOPPING: &str = "ERR the node is stopping";
 
 /// What is known of saves.
@@ -54,6 +56,8 @@ pub(crate) struct State {
     saved_changes: u64,
     /// Bytes encoded ahead of the last one's walk.
     pub(crate) last_ahead_bytes: u64,
+    /// Free space in the node's folder at the last measurement.
+    pub(crate) disk_free_bytes: Option<u64>,
 }
 
 /// A save that is under way.
@@ -84,6 +88,7 @@ impl Default for Saves {
             count: 0,
             saved_changes: 0,
             last_ahead_bytes: 0,
+            disk_free_bytes: None,
         };
         Saves {
             state: Mutex::new(state),
@@ -262,6 +267,19 @@ pub(crate) fn tick(node: &Arc<Node>) {
             // What stands in its way has been said, or goes on.
             let _later = begin(&node).await;
         });
+    }
+}
+
+/// Measures the free space in the node's folder, as long as the node runs. A slow disk does not block the worker.
+pub(crate) async fn watch_disk(node: Arc<Node>) {
+    loop {
+        let dir = node.live.load().settings.dir.clone();
+        let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
+        // Some file systems report no size at all.
+        let disk = measured.ok().flatten().filter(|disk| disk.f_blocks > 0);
+        node.saves.state.lock().disk_free_bytes =
+            disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        tokio::time::sleep(DISK_INTERVAL).await;
     }
 }
 

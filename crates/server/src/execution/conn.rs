@@ -28,6 +28,7 @@ use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
 use crate::services::acl::{Account, Rights};
 use crate::services::clients::{Client, mark};
+use crate::services::fencing;
 use crate::services::pubsub::Mailbox;
 use crate::services::tracking::Tracked;
 
@@ -87,6 +88,8 @@ pub(crate) struct Conn {
     pub(crate) readonly: bool,
     /// The next command may use a slot that is being imported.
     pub(crate) asking: bool,
+    /// Of the `MIGRATE` that sends keys over this connection.
+    pub(crate) fence: Option<Box<fencing::Token>>,
     /// Commands queued since `MULTI`.
     pub(crate) transaction: Option<Box<Transaction>>,
     /// Keys watched.
@@ -207,6 +210,7 @@ impl Conn {
             rights: Rights::default(),
             readonly: false,
             asking: false,
+            fence: None,
             transaction: None,
             watched: WatchedKeys::default(),
             replies: Replies::On,

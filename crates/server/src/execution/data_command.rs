@@ -9,6 +9,7 @@ use crate::execution::call::{CommandInfo, CommandResult, Exec};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::locking;
 use crate::execution::prepare::{Prepared, Slots};
+use crate::services::fencing;
 use crate::services::pause::Paused;
 
 pub(crate) type DataHandler = fn(&mut Call<'_>) -> CommandResult;
@@ -106,6 +107,9 @@ impl ExecutionContext<'_> {
     ) -> Flow {
         if self.admission.is_outdated(self.node) {
             return Flow::Outdated;
+        }
+        if data.flags.has(Flags::ASKING) && self.is_fenced() {
+            return self.reject(data.id, fencing::OUTDATED);
         }
         if !self.node.served.contains(slot)
             && let Err(error) = self.route_command((data.id, data.argv, data.flags), slot, locked)

@@ -1,10 +1,11 @@
 //! Whether a slot is served here, and where its clients go if it is not.
 
-use slotward_cluster::{ClusterDown, Route};
+use slotward_cluster::{ClusterDown, Route, SlotMap};
 use slotward_commands::{CmdError, Flags};
 use slotward_types::Slot;
 
 use crate::execution::execute::ExecutionContext;
+use crate::platform::clock;
 
 /// What a client is told that writes while slots lack a master, where reads go on.
 const ONLY_READS: &str = "CLUSTERDOWN The cluster is down and only accepts read commands";
@@ -20,7 +21,8 @@ impl ExecutionContext<'_> {
         let map = self.node.slot_map.load();
         let of_shard_channel = flags.has(Flags::PUBSUB);
         let reads = flags.has(Flags::READ) && !flags.has(Flags::WRITE);
-        let replica_reads = of_shard_channel || (self.conn.readonly && reads);
+        let replica_reads =
+            of_shard_channel || (self.conn.readonly && reads && !self.may_lack_keys(&map, slot));
         let full_coverage = settings.cluster_require_full_coverage
             && !(of_shard_channel && settings.cluster_allow_pubsubshard_when_down)
             && !(reads && settings.cluster_allow_reads_when_down);
@@ -35,7 +37,24 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// The same for the slots of a command with several keys.
+    /// Whether a slot move may hide keys from a client that has limited the staleness of its reads.
+    fn may_lack_keys(&self, map: &SlotMap, slot: Slot) -> bool {
+        self.conn.staleness_max.is_some_and(|limit| {
+            let age = self.node.replication.staleness();
+            self.node.moves.replica_slots.may_lack_keys(clock::boot_now(), (age, limit), map, slot)
+        })
+    }
+
+    /// Whether the connection carries the keys of a `MIGRATE` that is outdated.
+    #[cold]
+    pub(crate) fn is_fenced(&self) -> bool {
+        let (node, token) = (self.node, self.conn.fence.as_deref());
+        token.is_some_and(|token| {
+            !node.moves.fencing.admits(node.slot_map.load().topology(), *token)
+        })
+    }
+
+    /// [`ExecutionContext::route`] for the slots of a command with several keys.
     pub(crate) fn route_all(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
         match slots {
             [] => Ok(()),

@@ -10,7 +10,9 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use slotward_cluster::Topology;
 use slotward_config::Settings;
 use slotward_types::UnixMillis;
 
@@ -35,6 +37,8 @@ pub(crate) struct Rollbacks {
     count: AtomicU32,
     /// For the cluster's history: when, and in words.
     unreported: Mutex<Vec<(UnixMillis, String)>>,
+    /// The last topology that the node knew in the epoch of its data. It says which writes were part of a slot move.
+    pub(crate) topology: ArcSwapOption<Topology>,
 }
 
 /// Where they are.

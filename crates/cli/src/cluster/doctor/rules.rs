@@ -52,6 +52,7 @@ const RULES: &[(&str, Rule)] = &[
     ("no-replica", no_replica),
     ("sentinels", sentinels),
     ("rollback-files", rollback_files),
+    ("disk-full", disk_full),
     ("save-failed", save_failed),
     ("memory-full", memory_full),
     ("memory-promised", memory_promised),
@@ -259,12 +260,23 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
     all
 }
 
+const MAKE_ROOM: &str = "Enlarge the disk of the folder that CONFIG GET dir names, or move unrelated files off it, and \
+    see the node's log. Keep the node running and its own files in place.";
+
+fn disk_full(facts: &Facts) -> Vec<Found> {
+    let is_full = |it: &Answer| {
+        it.text("slotward_disk_free_bytes").parse().is_ok_and(|free: u64| free < 1 << 20)
+    };
+    found(Level::Serious, "the disk is full", nodes_that(facts, is_full), MAKE_ROOM)
+        .into_iter()
+        .collect()
+}
+
 fn save_failed(facts: &Facts) -> Vec<Found> {
     let of = |field: &'static str, what: &str, advice: &str| {
         found(Level::Serious, what, nodes_that(facts, |it| it.text(field) == "err"), advice)
     };
-    let log = "Enlarge the disk of the folder that CONFIG GET dir names, or move unrelated files off it, and see the \
-               node's log. Keep the node running and its own files in place.";
+    let log = MAKE_ROOM;
     let room = &format!("{log} Then BGSAVE.");
     let failures = [
         of("rdb_last_bgsave_status", "the last snapshot failed", room),

@@ -1,5 +1,6 @@
 //! Carries out the steps of a recovery. Each change is requested until the status shows it, or its deadline passes.
 
+use std::cell::Cell;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,7 @@ pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow
 /// Has a node found a new sentinel group, and waits until the other nodes accept it.
 pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
     call(&mut access.connect_for(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
-        "the sentinel group was not rebuilt (its sentinels must be running; empty folders are fine)",
+        "the sentinel group was not rebuilt (its sentinels must be running and have free disk space; empty folders are fine)",
     )?;
     let mut survey = Survey::default();
     wait_until(Instant::now() + TIMEOUT, || {
@@ -130,11 +131,16 @@ impl Executor<'_> {
             let slots = |status: &Status| {
                 status.shard_of(&dead.id).map(|shard| shard.slots.clone()).unwrap_or_default()
             };
+            // If the dead master's last run never served, its slots stay until `assign` takes them.
+            let is_accepted = Cell::new(false);
             self.converge(
                 &format!("take the slots from {shard}"),
                 RETRY,
-                |status| slots(status).is_empty(),
-                |status| self.send_slots(status, &heir.node, "DELSLOTSRANGE", &slots(status)),
+                |status| is_accepted.get() || slots(status).is_empty(),
+                |status| {
+                    self.send_slots(status, &heir.node, "DELSLOTSRANGE", &slots(status))
+                        .map(|()| is_accepted.set(true))
+                },
             )?;
             heirs.iter().try_for_each(|heir| self.assign(heir))?;
             replicas.iter().try_for_each(|replica| self.replicate(replica, &heir.node))?;
@@ -159,7 +165,7 @@ impl Executor<'_> {
     /// The new node asks: its address may also be that of a dead node.
     fn meet(&self, node: &Target) -> anyhow::Result<()> {
         let has_joined = |status: &Status| {
-            let is_met = status.node(&node.id).is_some_and(|node| node.met && node.connected);
+            let is_met = status.node(&node.id).is_some_and(|node| node.met && node.is_live());
             is_met || status.shard_of(&node.id).is_some()
         };
         let request = |status: &Status| {
@@ -177,7 +183,13 @@ impl Executor<'_> {
             let shard = status.shard_of(&node.id);
             shard.is_some_and(|shard| numbers(&shard.slots).any(|slot| slot == first))
         };
-        let request = |status: &Status| self.send_slots(status, node, "ADDSLOTSRANGE", slots);
+        let request = |status: &Status| {
+            let mut lost = status.shards.iter().filter(|shard| shard.all_failed());
+            if lost.any(|shard| numbers(&shard.slots).any(|slot| slot == first)) {
+                self.send_slots(status, node, "DELSLOTSRANGE", slots)?;
+            }
+            self.send_slots(status, node, "ADDSLOTSRANGE", slots)
+        };
         self.converge(&what, RETRY, owns, request)?;
         let serves = |status: &Status| status.shard_of(&node.id).is_some_and(|it| it.serves());
         self.converge(&what, RETRY, serves, |_| Ok(())).map(drop)
@@ -211,7 +223,7 @@ impl Executor<'_> {
 fn live_member(status: &Status, except: &str) -> Option<Target> {
     let shards = status.shards.iter().filter(|shard| !shard.slots.is_empty());
     let mut members = shards.flat_map(|shard| &shard.members);
-    members.find(|node| node.connected && node.id != except).map(Target::from)
+    members.find(|node| node.is_live() && node.id != except).map(Target::from)
 }
 
 /// Whether a request that failed so is worth repeating until the deadline.

@@ -31,7 +31,7 @@ pub(super) struct Heir {
 pub(super) struct Recreation {
     pub(super) shard: String,
     pub(super) heirs: Vec<Heir>,
-    /// Spare nodes that become replicas of the only heir.
+    /// Spare nodes that become replicas of the first heir.
     pub(super) replicas: Vec<Target>,
     /// The dead nodes, the master last.
     pub(super) forget: Vec<Target>,
@@ -157,7 +157,9 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
     for shard in status.shards.iter().filter(|shard| !shard.serves()) {
         let name = &shard.name;
         let is_loading = |node: &&Node| probes.get(&node.address).is_some_and(|it| it.loading);
-        let detached = shard.members.iter().find(|node| !node.connected && runs(node, probes));
+        let detached = shard.members.iter().find(|node| {
+            !node.is_live() && runs(node, probes) && !is_replaced(node, status, probes)
+        });
         let is_cluster = !shard.slots.is_empty() || shard.members.iter().any(|node| node.met);
         plan.in_flux |= detached.is_some();
         if let Some(node) = shard.members.iter().find(is_loading) {
@@ -179,6 +181,13 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
             plan.blocked.push(format!("{name}: its nodes are not marked as failed yet: try again"));
             plan.in_flux = true;
         }
+    }
+    let owned: usize = status.shards.iter().map(|shard| numbers(&shard.slots).count()).sum();
+    if lost.is_empty() && (1..usize::from(Slot::COUNT)).contains(&owned) {
+        let missing = usize::from(Slot::COUNT) - owned;
+        plan.blocked.push(format!(
+            "{missing} slots have no owner: assign them with redis-cli --cluster fix"
+        ));
     }
     for step in recreations(status, probes, &lost) {
         match step {
@@ -206,7 +215,7 @@ pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool
     let registered = status.nodes().filter(|other| other.address == node.address);
     let answering = probes.get(&node.address).and_then(|probe| probe.id.as_ref());
     registered
-        .filter(|other| other.connected)
+        .filter(|other| other.is_live())
         .map(|other| &other.id)
         .chain(answering)
         .any(|id| *id != node.id)
@@ -214,12 +223,12 @@ pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool
 
 /// The connected member with the newest data.
 fn best_copy(shard: &Shard) -> Option<&Node> {
-    let connected = shard.members.iter().rev().filter(|node| node.connected);
+    let connected = shard.members.iter().rev().filter(|node| node.is_live());
     connected.max_by_key(|node| (node.history_epoch, node.offset, node.promotable))
 }
 
 fn promotion(shard: &Shard, best: &Node, detached: Option<&Node>) -> Step {
-    let absent = || shard.members.iter().filter(|node| !node.connected);
+    let absent = || shard.members.iter().filter(|node| !node.is_live());
     let offset = best.offset.unwrap_or(0);
     let behind = absent()
         .filter(|node| node.history_epoch >= best.history_epoch)
@@ -247,7 +256,7 @@ fn spares(status: &Status, probes: &Probes, lost: &[&Shard]) -> Vec<Target> {
     for (address, probe) in probes.iter().filter(|(_, probe)| probe.empty) {
         let Some(id) = &probe.id else { continue };
         let spare = match status.node(id) {
-            Some(node) if node.connected && status.shard_of(id).is_none() => node.into(),
+            Some(node) if node.is_live() && status.shard_of(id).is_none() => node.into(),
             None if probe.alone => Target { id: id.clone(), address: address.clone() },
             _ => continue,
         };
@@ -300,22 +309,40 @@ fn recreation(
     team: Vec<Target>,
 ) -> Result<Step, String> {
     let count = numbers(&slots).count();
-    let mut team = team.into_iter();
-    let heirs = match team.next() {
-        Some(node) => vec![Heir { node, slots }],
+    let (importers, slots) = split_imported(status, &slots);
+    let mut team = team.into_iter().filter(|_| !slots.is_empty());
+    let mut heirs = match team.next() {
+        Some(node) => vec![Heir { node, slots: slots.clone() }],
         None => spread(status, &slots),
     };
+    let except = if importers.is_empty() { "" } else { ", except those that had been migrated" };
+    heirs.extend(importers);
     if heirs.is_empty() && count > 0 {
         return Err(format!("{}: no node can take its slots: start an empty one", shard.name));
     }
-    let loses = match count {
+    let mut loses = match count {
         0 => "No keys are lost: it has no slots.".to_owned(),
-        _ => format!("All keys of its {count} slots are lost."),
+        _ => format!("All keys of its {count} slots are lost{except}."),
     };
+    for node in shard.members.iter().filter(|node| node.connected) {
+        loses +=
+            &format!(" {} may only hang or be cut off: make sure that it is down.", node.address);
+    }
     let forget = shard.members.iter().rev().map(Target::from).collect();
     let shard = shard.name.clone();
     let action = Action::Recreate(Recreation { shard, heirs, replicas: team.collect(), forget });
     Ok(Step { action, loses })
+}
+
+/// Slots that were leaving key by key go to their targets, which have some of the keys. Also returns the other slots.
+fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<Heir>, Ranges) {
+    let (mut heirs, mut rest) = (Vec::new(), numbers(slots).collect::<Vec<_>>());
+    for shard in status.shards.iter().filter(|shard| shard.serves()) {
+        let slots = ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
+        let master = shard.members.first().filter(|_| !slots.is_empty());
+        heirs.extend(master.map(|master| Heir { node: master.into(), slots }));
+    }
+    (heirs, ranges(rest.into_iter()))
 }
 
 /// Equal parts for the masters that serve slots.

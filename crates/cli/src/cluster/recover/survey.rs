@@ -51,6 +51,9 @@ pub(super) struct Shard {
     pub(super) epoch: u64,
     pub(super) state: String,
     pub(super) slots: Ranges,
+    /// Slots that arrive key by key.
+    #[serde(default)]
+    pub(super) importing: Vec<u16>,
     /// The master's id.
     pub(super) master: String,
     /// The master first.
@@ -82,6 +85,11 @@ pub(super) struct Node {
 }
 
 impl Node {
+    /// Whether the sentinels hear it. The connection of a node that hangs or has lost power stays open.
+    pub(super) fn is_live(&self) -> bool {
+        self.connected && self.state == "online"
+    }
+
     /// Where this command connects to it.
     pub(super) fn endpoint(&self, access: &Access) -> String {
         match (self.tls_port, self.address.rsplit_once(':')) {
@@ -97,7 +105,7 @@ impl Shard {
     }
 
     pub(super) fn all_failed(&self) -> bool {
-        self.members.iter().all(|member| member.state == "failed" && !member.connected)
+        self.members.iter().all(|member| member.state == "failed")
     }
 }
 

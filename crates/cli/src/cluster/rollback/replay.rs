@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
-use slotward_replication::{StreamLimits, StreamParser};
+use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
 use super::router::{Refusal, Request, Router};
@@ -49,6 +49,8 @@ pub(super) struct Summary {
     expired: u64,
     /// Commands that are never replayed.
     skipped: u64,
+    /// Commands that were part of a slot move, which are not replayed either.
+    slot_moves: u64,
     pub(super) failed: u64,
     /// The first failed and skipped ones.
     messages: Vec<String>,
@@ -84,6 +86,7 @@ impl Summary {
             (self.existing, "already exist (--replace overwrites them)"),
             (self.expired, "have expired"),
             (self.skipped, "skipped"),
+            (self.slot_moves, "skipped as part of a slot move"),
             (self.failed, "failed"),
         ] {
             if count > 0 {
@@ -134,6 +137,7 @@ fn read_commands(
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
     let (mut chunk, mut bytes, mut intact) = (vec![0; CHUNK_BYTES], 0, 0);
+    let mut is_marked = false;
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -152,9 +156,14 @@ fn read_commands(
             let commands: Vec<(u16, Vec<&[u8]>)> =
                 unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
             if commands.is_empty() {
+                is_marked |= unit.bytes() == SLOT_MOVE_MARK;
                 continue;
             }
             summary.total += 1;
+            if std::mem::take(&mut is_marked) {
+                summary.slot_moves += 1;
+                continue;
+            }
             let has = |name: &&str| {
                 commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
             };

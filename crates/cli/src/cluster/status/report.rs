@@ -211,6 +211,9 @@ impl Report {
             lines.push(format!("{} knows a newer topology than the sentinels", node.address));
         }
         let needs_recovery = !lines.is_empty() && self.has_sentinels();
+        if (1..16384).contains(&self.slots_assigned) {
+            lines.push(format!("{} slots have no owner", 16384 - self.slots_assigned));
+        }
         lines.extend(self.dead_nodes().map(|node| format!("{} is down", node.address)));
         if needs_recovery {
             lines.push("if this lasts, `slotward cluster recover` shows a plan".to_owned());

@@ -376,6 +376,9 @@ impl Agent {
 
     /// What happens is for the machine; some of it is looked at here before.
     fn on_event(&mut self, event: NodeEvent) {
+        if let NodeEvent::FromSentinel(..) = event {
+            self.node.moves.replica_slots.on_sentinel(clock::boot_now());
+        }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
             let before = self.health.swap(self.as_seen_here(health));
             let has_lost = |health: &Health| {
@@ -557,7 +560,8 @@ impl Agent {
             }
         }
         self.name_log(&topology);
-        self.accepted.send_replace(Arc::clone(&topology));
+        let previous = self.accepted.send_replace(Arc::clone(&topology));
+        self.keep_for_rollback(previous);
         let me = self.myself.member;
         self.was_registered |= topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
         self.emptied.look(clock::boot_now(), self.myself.member.node, &topology);

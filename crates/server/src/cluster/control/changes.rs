@@ -111,7 +111,8 @@ fn del_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String
     if is_lost && run.is_some_and(|run| run.member() == owner.master) {
         return propose(Entry::DelSlots { node: owner.master, slots });
     }
-    let is_half_moved = |slot| view.node.open_slots.is_open(slot) || has_keys_in(view.node, slot);
+    let is_half_moved =
+        |slot| view.node.open_slots.is_or_was_open(slot) || has_keys_in(view.node, slot);
     if is_lost || (view.role != NodeRole::Replica && slots.slots().all(is_half_moved)) {
         view.node.open_slots.disown(&slots);
         return Ok(Plan::Done("OK".to_owned()));

@@ -113,6 +113,7 @@ async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() ->
     }
     let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
     node.replication.append(Some(slot), &[(db, command.as_args())]);
+    node.moves.note_removal(slot);
     node.tracking.flush();
     true
 }

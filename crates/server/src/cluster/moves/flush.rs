@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use slotward_types::ReplOffset;
+use slotward_types::{ReplOffset, Slot};
 
 use crate::durability::{aof, saves};
 use crate::node::Node;
 
 /// Between two looks whether another snapshot has ended.
 const SAVE_RETRY: Duration = Duration::from_millis(20);
+
+/// How long the in-sync set may take to confirm removals. A replica that hangs leaves the set before that.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether snapshots are what the node restarts from, and moves wait for them.
 fn needs_snapshot(node: &Node) -> bool {
@@ -54,5 +57,26 @@ pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
             tokio::time::sleep(SAVE_RETRY).await;
         }
     }
+    true
+}
+
+/// Waits until neither the disk nor an in-sync replica has old keys of a slot that is about to be imported key by key:
+/// the next master would take them for imported ones. False if that cannot be confirmed.
+pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
+    let (slots, end) = (node.moves.removed.lock().clone(), node.replication.offset());
+    if !slots.contains(slot) {
+        return true;
+    }
+    if !flush(node, true).await {
+        return false;
+    }
+    let deadline = Instant::now() + CONFIRM_TIMEOUT;
+    while node.in_sync.status(end).0 < end {
+        if Instant::now() > deadline {
+            return false;
+        }
+        tokio::time::sleep(SAVE_RETRY).await;
+    }
+    node.moves.removed.lock().remove(&slots);
     true
 }

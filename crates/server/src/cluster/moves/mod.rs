@@ -10,7 +10,7 @@
 
 mod clear;
 mod copy;
-mod flush;
+pub(crate) mod flush;
 mod reports;
 mod source;
 mod target;
@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slotward_cluster::{Member, MoveId, ShardId, SlotRanges, Topology};
+use slotward_cluster::{Liveness, Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_failover::{
     Entry, MoveConfig, MoveData, MoveEffect, MoveEvent, MoveMachine, MoveRecord, Piece, StageKey,
 };
@@ -41,6 +41,8 @@ use crate::execution::locking::{self, Gate};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
+use crate::services::fencing::Fencing;
+use crate::services::replica_slots::ReplicaSlots;
 pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
 pub(crate) use target::{Answer, Source, serve};
@@ -94,6 +96,12 @@ pub(crate) struct Moves {
     flushes: AtomicU64,
     /// Up to which offset the last snapshot that a move has asked for holds the log, in this epoch.
     saved: AtomicU64,
+    /// Slots whose old keys a replica or the disk may still have.
+    removed: Mutex<SlotRanges>,
+    /// Fencing tokens of `MIGRATE`.
+    pub(crate) fencing: Fencing,
+    /// Slots that a replica may not have whole.
+    pub(crate) replica_slots: ReplicaSlots,
     /// What became of them.
     pub(crate) reports: Reports,
 }
@@ -125,6 +133,11 @@ impl Moves {
         self.send(Event::SteppedDown(done));
         // Without moves there is nobody to answer.
         let _ended = is_done.await;
+    }
+
+    /// Keys of a slot that is not served here were removed.
+    pub(crate) fn note_removal(&self, slot: Slot) {
+        self.removed.lock().insert(slot);
     }
 
     /// A database is about to be emptied, and with it what is staged there.
@@ -314,6 +327,7 @@ impl Shell {
     fn forget_epoch(&mut self) {
         self.staged.clear();
         self.torn.clear();
+        *self.node.moves.removed.lock() = SlotRanges::full();
         self.node.moves.saved.store(0, Ordering::Release);
         *self.node.moves.strangers.lock() = Strangers::default();
         control::publish_again(&self.node);
@@ -403,11 +417,7 @@ impl Shell {
     async fn record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
         match record {
             MoveRecord::Begin { key, slots, attempt: _ } => return self.begin(key, slots).await,
-            MoveRecord::Discard { slots } => {
-                let stranded = clear::with_keys(&self.node, &slots);
-                self.node.moves.strangers.lock().stranded.extend(&stranded);
-                self.node.moves.leave.notify_one();
-            }
+            MoveRecord::Discard { slots } => self.discard(&slots),
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
                 if !self.staged.contains_key(&key) {
@@ -424,8 +434,12 @@ impl Shell {
             }
             MoveRecord::Install { key, slots: _ } => self.settled(key),
             MoveRecord::Drop { key } => {
-                if let Some(slots) = self.staged.get(&key).cloned() {
-                    clear::clear(&self.worker, &slots).await;
+                match self.staged.get(&key).cloned() {
+                    Some(slots) if self.have_live_owner(&slots) => {
+                        clear::clear(&self.worker, &slots).await
+                    }
+                    Some(slots) => self.discard(&slots),
+                    None => {}
                 }
                 self.settled(key);
             }
@@ -435,6 +449,21 @@ impl Shell {
             }
         }
         None
+    }
+
+    /// Has the keys of these slots written to a rollback file, and then removed.
+    fn discard(&self, slots: &SlotRanges) {
+        let stranded = clear::with_keys(&self.node, slots);
+        self.node.moves.strangers.lock().stranded.extend(&stranded);
+        self.node.moves.leave.notify_one();
+    }
+
+    /// Whether a master that is up owns these slots. If not, a staged copy may be the only one.
+    fn have_live_owner(&self, slots: &SlotRanges) -> bool {
+        let health = control::health(&self.node);
+        self.topology.shards.values().any(|shard| {
+            shard.slots.includes(slots) && health.of(shard.master.node).liveness == Liveness::Online
+        })
     }
 
     /// Empties the slots for a copy. Keys that no move has left there go to a rollback file first.

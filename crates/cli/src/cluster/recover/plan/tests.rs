@@ -146,3 +146,26 @@ fn a_plain_group_without_nodes_is_reported() {
     survey.status.as_mut().unwrap().shards[0].slots.clear();
     assert_eq!(plan(&survey).blocked, ["a: no node of this group runs: start one"]);
 }
+
+#[test]
+fn a_node_that_hangs_is_not_promoted() {
+    let mut survey = lost();
+    survey.status.as_mut().unwrap().shards[0].members[0].connected = true;
+    assert_eq!(ids(&only_recreation(&survey).forget), ["b", "a"]);
+    assert!(plan(&survey).steps[0].loses.contains("a:1 may only hang"));
+}
+
+#[test]
+fn a_slot_that_was_half_moved_goes_to_its_target() {
+    let mut survey = lost();
+    answers(&mut survey, "a:1", "new", true);
+    survey.status.as_mut().unwrap().shards[2].importing = vec![0, 150];
+    assert_eq!(heirs(&only_recreation(&survey)), [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]);
+}
+
+#[test]
+fn slots_without_an_owner_are_reported() {
+    let mut survey = survey(vec![node("a", Some(5))]);
+    survey.status.as_mut().unwrap().shards[0].slots = vec![(2, 99)];
+    assert!(plan(&survey).blocked[0].starts_with("2 slots have no owner"));
+}

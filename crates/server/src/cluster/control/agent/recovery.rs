@@ -19,6 +19,14 @@ impl Agent {
         Some(Arc::clone(&self.accepted.borrow())).filter(|topology| topology.version > 0)
     }
 
+    /// Keeps a topology that has just been replaced, if it is of the epoch in which the node's data were written.
+    pub(super) fn keep_for_rollback(&self, previous: Arc<Topology>) {
+        let Some((id, epoch)) = self.node.replication.history() else { return };
+        if previous.shards.get(&id).is_some_and(|shard| shard.epoch == epoch) {
+            self.node.rollbacks.topology.store(Some(previous));
+        }
+    }
+
     /// Answers `SLOTWARD TOPOLOGY`.
     pub(super) fn describe_topology(&self, to: oneshot::Sender<Option<String>>) {
         let Some(topology) = self.last_topology() else { return drop(to.send(None)) };

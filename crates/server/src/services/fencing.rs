@@ -1,0 +1,52 @@
+//! Fencing tokens of `MIGRATE`: a request that the network has delayed must not overwrite what was written since.
+//!
+//! The source sends `SLOTWARD FENCE <node> <epoch> <attempt>` before its keys. The target refuses them once it knows
+//! of a later epoch of that shard, or of a later attempt.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slotward_cluster::{ShardId, Topology};
+use slotward_types::{Epoch, NodeId};
+
+/// The error for keys with an outdated token.
+pub(crate) const OUTDATED: &str =
+    "TRYAGAIN the source has failed over or timed out since it sent this key";
+
+/// Which node sent some keys, and when.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Token {
+    pub(crate) source: NodeId,
+    pub(crate) epoch: Epoch,
+    /// How many of the source's requests had failed without a reply.
+    pub(crate) attempt: u64,
+}
+
+/// A node's state as a source and as a target.
+#[derive(Debug, Default)]
+pub(crate) struct Fencing {
+    attempt: AtomicU64,
+    newest: Mutex<BTreeMap<ShardId, (Epoch, u64)>>,
+}
+
+impl Fencing {
+    /// The attempt in this node's next token.
+    pub(crate) fn attempt(&self) -> u64 {
+        self.attempt.load(Ordering::Relaxed)
+    }
+
+    /// A request of this node got no reply, and may still arrive.
+    pub(crate) fn on_timeout(&self) {
+        self.attempt.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether keys with this token may be stored. Those from another cluster always may.
+    pub(crate) fn admits(&self, topology: &Topology, token: Token) -> bool {
+        let Some(shard) = topology.shard_of(token.source) else { return true };
+        let mut all = self.newest.lock();
+        let (newest, own) = (all.entry(shard.id).or_default(), (token.epoch, token.attempt));
+        *newest = own.max(*newest).max((shard.epoch, 0));
+        *newest == own
+    }
+}

@@ -1,0 +1,79 @@
+//! For which slots the age of a replica's log says nothing about the age of its keys, because the slot moves.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slotward_cluster::{SlotMap, SlotRanges};
+use slotward_types::{Millis, Slot};
+
+/// What a replica needs to keep `CLIENT MAX-STALENESS` during slot moves.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaSlots {
+    slots: Mutex<Slots>,
+    /// When a sentinel was last heard.
+    heard_at: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Slots {
+    owned: SlotRanges,
+    /// Those that the shard has gained lately, and when the last of them came.
+    gained: SlotRanges,
+    gained_at: Millis,
+}
+
+impl ReplicaSlots {
+    /// A sentinel was heard, so the topology is current.
+    pub(crate) fn on_sentinel(&self, now: Millis) {
+        self.heard_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// The shard owns these slots now. The replica's data are `age` old.
+    pub(crate) fn on_topology(&self, now: Millis, age: Millis, owned: &SlotRanges) {
+        let mut slots = self.slots.lock();
+        let mut gained = owned.clone();
+        gained.remove(&std::mem::replace(&mut slots.owned, owned.clone()));
+        if !gained.is_empty() {
+            if age > now.since(slots.gained_at) {
+                gained.extend(&slots.gained);
+            }
+            (slots.gained, slots.gained_at) = (gained, now);
+        }
+    }
+
+    /// Whether keys of this slot may be missing here for longer than `limit`, although the data are only `age` old.
+    pub(crate) fn may_lack_keys(
+        &self,
+        now: Millis,
+        (age, limit): (Millis, Millis),
+        map: &SlotMap,
+        slot: Slot,
+    ) -> bool {
+        let topology = map.topology();
+        let shard = map.me().and_then(|me| topology.shard_of(me));
+        let is_migrating =
+            shard.is_some_and(|shard| topology.moves.open.contains_key(&(shard.id, slot.get())));
+        let silence = now.since(Millis(self.heard_at.load(Ordering::Relaxed)));
+        let slots = self.slots.lock();
+        let is_arriving = age > now.since(slots.gained_at) && slots.gained.contains(slot);
+        is_migrating || is_arriving || silence > limit.max(topology.timing.down_after)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_slot_waits_for_newer_data_and_all_need_a_current_topology() {
+        let (slots, map) = (ReplicaSlots::default(), SlotMap::new(Default::default(), None));
+        let lacks = |now, age| {
+            slots.may_lack_keys(Millis(now), (Millis(age), Millis(8000)), &map, Slot::ZERO)
+        };
+        slots.on_sentinel(Millis(10_000));
+        slots.on_topology(Millis(10_000), Millis(0), &SlotRanges::full());
+        assert!(lacks(11_000, 1500), "the data are from before the slot came");
+        assert!(!lacks(11_000, 500));
+        assert!(lacks(19_000, 0), "the slot may have left");
+    }
+}
