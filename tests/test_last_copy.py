@@ -190,3 +190,12 @@ def test_a_replica_sends_bounded_reads_of_a_migrating_slot_to_its_master(start):
     eventually(lambda: reader.call("GET", "{b}old0") == b"x", "a read at the replica")
     migrate(source, target, 1)
     eventually(lambda: repr(reader.call("GET", "{b}old0")) == f"-MOVED {SLOT} {source.address}", "a redirect")
+
+
+def test_a_replica_that_lost_its_folder_is_added_to_its_old_shard(start_node):
+    *masters, replica = [start_node("--cluster-enabled", "yes") for _ in range(4)]
+    run("cluster", "create", "--masters", 3, *(master.address for master in masters))
+    run("cluster", "add", replica.address, "--replica-of", masters[1].address, "--cluster", masters[0].address)
+    wipe(replica)
+    run("cluster", "add", replica.start().address, "--cluster", masters[0].address)
+    assert replica.info("replication")["master_port"] == masters[1].port

@@ -464,6 +464,7 @@ fn the_status_document() {
             {
               "epoch": 3,
               "id": 1,
+              "importing": [],
               "master": "0101010101010101010101010101010101010101",
               "members": [
                 {

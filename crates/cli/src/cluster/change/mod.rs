@@ -334,13 +334,15 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     let Add { common, sharing, node, master, replica_of } = options;
     guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
-    let mut begun = Vec::new();
+    let (mut begun, mut old_master) = (Vec::new(), None);
     if let Some(old) = predecessor(access, &lines, &node)? {
+        old_master = find(&lines, &old)?.master.clone();
         lines.retain(|line| line.id != old);
         begun.push(Step::Forget { node: old });
     }
     if !master {
-        let master = replica_of.as_ref().map(|name| find(&lines, name)).transpose()?;
+        let master = replica_of.as_ref().or(old_master.as_ref());
+        let master = master.map(|name| find(&lines, name)).transpose()?;
         begun.extend(plan::add_replica(&lines, &node, master, zone(access))?);
         return common.run(access, &begun.into());
     }
