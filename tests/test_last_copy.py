@@ -7,7 +7,7 @@ import pytest
 import redis
 import test_combined_faults as faults
 from test_combined_faults import DURABLE, SLOT, count, open_slot, pair, replica_of, rollback_files, write
-from test_recovery import members, run, wipe
+from test_recovery import members, report, run, wipe
 
 import harness
 from harness import eventually, run_binary
@@ -199,3 +199,12 @@ def test_a_replica_that_lost_its_folder_is_added_to_its_old_shard(start_node):
     wipe(replica)
     run("cluster", "add", replica.start().address, "--cluster", masters[0].address)
     assert replica.info("replication")["master_port"] == masters[1].port
+
+
+def test_a_replica_that_stops_in_order_is_not_taken_back_into_the_in_sync_set(start):
+    group = start("--write-acks", "insync", plain=1)
+    master, replica = pair(group)
+    version = report(master)["shards"][0]["promotable_version"]
+    assert replica.stop() == 0
+    eventually(lambda: members(master)[replica.address]["silence_ms"] > 2000, "the sentinels to miss it")
+    assert report(master)["shards"][0]["promotable_version"] == version + 1

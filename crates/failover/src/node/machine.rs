@@ -465,11 +465,12 @@ impl NodeMachine {
         self.behind_since = None;
         self.config.last_topology = None;
         self.timing = topology.timing.clone();
+        let listed = self.shard().map(|shard| shard.in_sync.members.clone()).unwrap_or_default();
         self.topology = Some(Arc::clone(&topology));
         if let (Acting::Master(master), Some(shard)) =
             (&mut self.acting, topology.shard_of(self.config.registration.member.node))
         {
-            master.on_topology(shard);
+            master.on_topology(&listed, shard);
         }
         effects.push(NodeEffect::Publish(topology));
     }
@@ -555,11 +556,8 @@ impl NodeMachine {
         if ping.epoch != *epoch || ping.from != *master || self.wanted.epoch > ping.epoch {
             return;
         }
-        // It has stepped back in order to stop, and would be taken in again.
-        let member = self.member();
-        if self.stopping.is_some()
-            && self.shard().is_some_and(|shard| !shard.in_sync.members.contains(&member))
-        {
+        // It steps back in order to stop, and would be taken in again.
+        if self.stopping.is_some() {
             return;
         }
         let until = now + promise_for(&self.timing, ping.lease);

@@ -218,7 +218,11 @@ impl Mastership {
     }
 
     /// The topology moved on: a changed set settles what was proposed for the version before.
-    pub(super) fn on_topology(&mut self, shard: &Shard) {
+    pub(super) fn on_topology(&mut self, set_before: &BTreeSet<Member>, shard: &Shard) {
+        // A member that has stepped back must not join again by its last acknowledgement: writes would wait for it.
+        for left in set_before.difference(&shard.in_sync.members) {
+            self.replicas.remove(left);
+        }
         if self.pending.as_ref().is_some_and(|pending| pending.version < shard.in_sync.version) {
             self.pending = None;
         }
