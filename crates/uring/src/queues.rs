@@ -267,7 +267,10 @@ impl Queues {
             Request::Receive | Request::Cancel => {}
             // Also after an error: the system call finds it again.
             Request::Readable => state.reading = Reading::Ready,
-            Request::Writable => state.writing = Writing::Ready,
+            Request::Writable => {
+                state.writing = Writing::Ready;
+                state.is_half_closed |= result > 0 && result & i32::from(libc::POLLRDHUP) != 0;
+            }
             Request::Send => {
                 let sent =
                     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));

@@ -135,7 +135,10 @@ impl Socket {
             state.waker.clone_from(context.waker());
             match state.writing {
                 Writing::Ready => return Poll::Ready(()),
-                Writing::Full => queues.await_room(index),
+                Writing::Full => match state.poll_half_closed(context) {
+                    Some(poll) => return poll,
+                    None => queues.await_room(index),
+                },
                 Writing::Polling => {}
             }
             Poll::Pending

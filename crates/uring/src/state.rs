@@ -2,7 +2,11 @@
 
 use std::io;
 use std::net::TcpStream;
-use std::task::Waker;
+use std::os::fd::{AsRawFd, RawFd};
+use std::task::{Context, Poll, Waker};
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 /// Who sends so much at once is better read by system calls, straight into the buffer that is meant. Also, a socket
 /// stops receiving when so much waits to be read.
@@ -41,6 +45,10 @@ pub(crate) enum Writing {
 /// One socket.
 #[derive(Debug)]
 pub(crate) struct State {
+    /// The socket in the runtime's `epoll`, once it is half closed. Dropped before `stream`.
+    epoll: Option<Box<AsyncFd<RawFd>>>,
+    /// Whether the peer sends no more. The ring then ends every poll at once, whatever it was asked for.
+    pub(crate) is_half_closed: bool,
     /// Stays open while the kernel has a request that names it.
     pub(crate) stream: TcpStream,
     pub(crate) reading: Reading,
@@ -61,6 +69,8 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn new(stream: TcpStream) -> State {
         State {
+            epoll: None,
+            is_half_closed: false,
             stream,
             reading: Reading::Drained,
             writing: Writing::Ready,
@@ -94,6 +104,22 @@ impl State {
             ..0 | libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => Reading::Ready,
             error => Reading::Ended(Some(error)),
         };
+    }
+
+    /// Waits for room in a half-closed socket through `epoll`. `None` if the ring is to do it.
+    #[allow(unsafe_code)]
+    pub(crate) fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Option<Poll<()>> {
+        if self.is_half_closed && self.epoll.is_none() {
+            // SAFETY: `stream` owns the descriptor, and is dropped after `epoll`.
+            let registered = unsafe {
+                AsyncFd::register_with_interest(self.stream.as_raw_fd(), Interest::WRITABLE)
+            };
+            self.epoll = registered.ok().map(Box::new);
+        }
+        Some(self.epoll.as_ref()?.poll_write_ready(context).map(|ready| {
+            ready.into_iter().for_each(|mut ready| ready.clear_ready());
+            self.writing = Writing::Ready;
+        }))
     }
 
     /// Notes what a write says about room in the socket.
