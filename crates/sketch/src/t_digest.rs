@@ -17,6 +17,12 @@ const INVALID: InvalidParts = InvalidParts("a t-digest");
 /// Reading sorts and merges all centroids, at most 6 times as many as this.
 pub const COMPRESSION_MAX: u64 = 100_000;
 
+/// Redis's format stores merged centroids only, so a dump lists all as merged. The count and weight of those that are not
+/// go into the bits of its field "unmerged weight". That makes a double below 1e-150, which is 0 to other readers.
+const WEIGHT_BITS: u32 = 41;
+const WEIGHT_MASK: u64 = (1 << WEIGHT_BITS) - 1;
+const _: () = assert!((6 * COMPRESSION_MAX + 10) << WEIGHT_BITS < 1e-150_f64.to_bits());
+
 /// More numbers were added than can be counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there are too many numbers to be counted")]
@@ -28,9 +34,10 @@ pub struct TDigest {
     compression: u64,
     min: f64,
     max: f64,
-    /// First those that were merged, then those that came since.
     centroids: Vec<Centroid>,
+    /// How many centroids the last merge left, and their weight.
     merged: usize,
+    merged_weight: i64,
     merges: u64,
     /// How many numbers were added.
     weight: i64,
@@ -92,6 +99,7 @@ impl TDigest {
             max: -f64::MAX,
             centroids: Vec::new(),
             merged: 0,
+            merged_weight: 0,
             merges: 0,
             weight: 0,
         })
@@ -125,7 +133,7 @@ impl TDigest {
 
     fn merge_all(&mut self) {
         merge(&mut self.centroids, self.compression);
-        self.merged = self.centroids.len();
+        (self.merged, self.merged_weight) = (self.centroids.len(), self.weight);
         self.merges += 1;
     }
 
@@ -167,8 +175,7 @@ impl TDigest {
 
     /// How many numbers stand behind the centroids that were merged, and behind those that came since.
     pub fn weights(&self) -> (i64, i64) {
-        let (merged, rest) = self.centroids.split_at(self.merged);
-        (total(merged), total(rest))
+        (self.merged_weight, self.weight - self.merged_weight)
     }
 
     /// How often centroids were merged.
@@ -368,7 +375,8 @@ impl TDigest {
         out.number(0);
         out.number(self.merges);
         out.double(self.weight as f64);
-        out.double(0.0);
+        let (count, weight) = (self.centroid_counts().1 as u64, self.weights().1 as u64);
+        out.double(f64::from_bits(count << WEIGHT_BITS | weight.min(WEIGHT_MASK)));
         centroids.iter().for_each(|centroid| out.double(centroid.mean));
         centroids.iter().for_each(|centroid| out.double(centroid.weight as f64));
     }
@@ -380,7 +388,8 @@ impl TDigest {
         let _capacity = input.number()?;
         let (merged, unmerged) = (input.number()?, input.number()?);
         (digest.min, digest.max, digest.merges) = (min, max, input.number()?);
-        let _weights = (input.double()?, input.double()?);
+        let (_weight, pending) = (input.double()?, input.double()?.to_bits());
+        let pending = if unmerged == 0 { pending } else { 0 };
         if compression != digest.compression as f64 || merged > digest.capacity() as u64 {
             return Err(INVALID.into());
         }
@@ -395,7 +404,7 @@ impl TDigest {
         if (merged, unmerged) == (0, 1) && min == max {
             digest.centroids.push(Centroid { mean: min, weight: 1 });
         }
-        digest.merged = digest.centroids.len();
+        digest.merged = digest.centroids.len().saturating_sub((pending >> WEIGHT_BITS) as usize);
         for centroid in &digest.centroids {
             let is_valid = centroid.weight > 0 && centroid.mean.is_finite();
             let weight = digest.weight.checked_add(centroid.weight).filter(|_| is_valid);
@@ -403,6 +412,7 @@ impl TDigest {
             digest.min = digest.min.min(centroid.mean);
             digest.max = digest.max.max(centroid.mean);
         }
+        digest.merged_weight = (digest.weight - (pending & WEIGHT_MASK) as i64).max(0);
         sort(&mut digest.centroids);
         if digest.min.is_finite() && digest.max.is_finite() {
             Ok(digest)
