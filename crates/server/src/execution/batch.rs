@@ -139,13 +139,13 @@ impl<'b> Batch<'b> {
         }
         group.clear();
         slots.clear();
-        let limits = if self.conn.account.is_some() {
-            &self.admission.live.limits
-        } else {
-            &Limits::UNAUTHENTICATED
+        // Before the login, each command may be the one that lifts the limits for the next.
+        let (limits, group_max) = match self.conn.account {
+            Some(_) => (&self.admission.live.limits, GROUP),
+            None => (&Limits::UNAUTHENTICATED, 1),
         };
         let mut from = 0;
-        while group.len() < GROUP {
+        while group.len() < group_max {
             // An inline command is changed where it lies when it is decoded, so it must not be
             // found behind one that may wait.
             if !group.is_empty() && buffer.get(*at).is_some_and(|byte| *byte != b'*') {
