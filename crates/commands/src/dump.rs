@@ -130,7 +130,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
     if ttl < 0 {
         return Err(CmdError::text("ERR Invalid TTL value, must be >= 0"));
     }
-    let read_limits = ReadLimits { string_bytes_max: call.settings.string_bytes_max as u64 };
+    let read_limits = ReadLimits { string_bytes_max: call.settings.stored_bytes_max() as u64 };
     let value = slotward_rdb::restore(call.arg(3), &call.settings.limits, read_limits);
     let value = value.map_err(|error| match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {

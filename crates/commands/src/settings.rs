@@ -84,6 +84,13 @@ impl DataSettings {
     }
 }
 
+impl DataSettings {
+    /// The longest string inside a value that exists already. Filters and documents grow beyond `string_bytes_max`.
+    pub fn stored_bytes_max(&self) -> usize {
+        self.string_bytes_max.max(slotward_json::BYTES_MAX)
+    }
+}
+
 impl Default for DataSettings {
     fn default() -> Self {
         DataSettings {

@@ -490,6 +490,8 @@ settings! {
     notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", "" => row(Text);
     /// Keys remembered for client-side caching.
     tracking_table_max_keys: u64 = "tracking-table-max-keys", "1000000" => row(Int(0, MAX));
+    /// Milliseconds after which a blocked worker makes the node unhealthy; 0 never does.
+    worker_timeout_ms: u64 = "worker-timeout-ms", "10000" => row(Int(0, MAX));
     /// Milliseconds after which those whom a script holds up are told so; 0 never does.
     busy_reply_threshold: u64 = "busy-reply-threshold", "5000" =>
         row(Int(0, MAX)).alias(&["lua-time-limit"]);

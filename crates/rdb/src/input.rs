@@ -9,8 +9,13 @@ use crate::lzf;
 /// Limits on what a stream may make us hold.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimits {
-    /// Longest string (`proto-max-bulk-len`).
+    /// Longest string.
     pub string_bytes_max: u64,
+}
+
+impl ReadLimits {
+    /// For a data set, which may hold anything that a server has accepted. Memory still grows only as bytes arrive.
+    pub const NONE: ReadLimits = ReadLimits { string_bytes_max: u64::MAX };
 }
 
 impl Default for ReadLimits {

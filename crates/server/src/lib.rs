@@ -17,11 +17,12 @@ mod replication;
 mod run;
 mod services;
 mod timers;
+mod watchdog;
 
 pub use cluster::control::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSeat};
 pub use node::Host;
 pub use platform::allocator::Allocator;
-pub use run::run;
+pub use run::{replay_aof, run};
 use slotward_types::REDIS_VERSION;
 
 /// Our own version.

@@ -1,6 +1,7 @@
 //! The life of a data node, from its settings to its end.
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -54,14 +55,10 @@ pub fn run(
     let settings = config.settings().clone();
     let listeners = listen::open(&settings)?;
     let node = Node::new(Origin {
-        config,
         config_file: config_file.to_owned(),
-        workers,
-        seed: random_seed()?,
-        slot_map: SlotMap::new(Arc::new(Topology::default()), None),
         sentinel_group,
         host,
-        commands: CommandTable::new(&commands::all(), &settings.rename_command.0)?,
+        ..origin(config, workers)?
     })?;
     announce(&node);
     // Why it cannot be is in the log; the server works without.
@@ -83,6 +80,7 @@ pub fn run(
     control::start(&node)?;
     node.loading.end();
     start_tasks(&node, &settings);
+    crate::watchdog::start(&node)?;
     let port = settings.port;
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
@@ -100,6 +98,35 @@ pub fn run(
     tracing::warn!("Slotward is now ready to exit, bye bye...");
     node.shutdown.leave_open();
     Ok(())
+}
+
+/// Loads these files of an append-only log as a start does, into a node that opens no port and writes nothing.
+///
+/// # Errors
+/// What a start would fail with.
+pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
+    clock::start();
+    let workers = worker_count(config.settings());
+    let node = Node::new(origin(config, workers)?)?;
+    start_workers(&node, workers)?;
+    let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let outcome = main.block_on(aof::load_read_only(&node, folder, names));
+    node.shutdown.begin();
+    outcome
+}
+
+/// What a node without sentinels starts from.
+fn origin(config: Config, workers: usize) -> anyhow::Result<Origin> {
+    Ok(Origin {
+        commands: CommandTable::new(&commands::all(), &config.settings().rename_command.0)?,
+        config,
+        config_file: String::new(),
+        workers,
+        seed: random_seed()?,
+        slot_map: SlotMap::new(Arc::new(Topology::default()), None),
+        sentinel_group: None,
+        host: Host::default(),
+    })
 }
 
 /// Starts the background tasks of the workers.

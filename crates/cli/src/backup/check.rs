@@ -158,7 +158,7 @@ fn check_file(
 pub(super) fn check_data_set(source: &mut impl Read) -> anyhow::Result<()> {
     let limits = EncodingLimits::default();
     let source = BufReader::with_capacity(PIECE_BYTES, source);
-    let mut reader = Reader::new(source, &limits, ReadLimits { string_bytes_max: u64::MAX });
+    let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
     loop {
         let from = reader.position();
         match reader.next_event() {

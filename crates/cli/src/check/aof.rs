@@ -5,12 +5,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use slotward_config::{Config, Sources};
 use slotward_persist::Disk;
 use slotward_persist::aof::{Checked, Manifest, Verdict, check, cut};
 use slotward_system::Folder;
 
 /// Where a node keeps its log if it was not told otherwise.
 const FOLDER: &str = "appendonlydir";
+
+/// The default of the setting `databases`.
+const DATABASES: u64 = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -22,6 +26,12 @@ pub(crate) struct Options {
     /// Cut what happened after this second of the calendar (with `aof-timestamp-enabled`); needs --fix
     #[arg(long, value_name = "SECONDS", requires = "fix")]
     until: Option<i64>,
+    /// Do not execute the commands, which needs as much memory as the data set
+    #[arg(long)]
+    syntax_only: bool,
+    /// The server's setting `databases` [default: as many as the log selects, at least 16]
+    #[arg(long, value_name = "COUNT")]
+    databases: Option<u64>,
 }
 
 /// The files of a log, in order.
@@ -29,17 +39,20 @@ struct Log {
     disk: Folder,
     folder: PathBuf,
     names: Vec<String>,
+    /// False for an increment alone: its commands need the keys of the files before it.
+    is_complete: bool,
 }
 
 /// Whether the log is whole, afterwards.
 pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
     let log = find(&options.path)?;
     let mut out = io::stdout().lock();
-    let mut whole = true;
+    let (mut whole, mut databases) = (true, DATABASES);
     for (index, name) in log.names.iter().enumerate() {
         let checked = check(&log.disk, name, options.until)
             .with_context(|| format!("cannot read {}", log.folder.join(name).display()))?;
         writeln!(out, "{name}: {}", describe(&checked))?;
+        databases = databases.max(checked.databases);
         let Some(at) = checked.verdict.cut_at() else {
             whole &= checked.verdict == Verdict::Intact;
             continue;
@@ -61,8 +74,40 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
             whole = false;
         }
     }
+    if databases > DATABASES {
+        writeln!(out, "A server needs `databases {databases}` or more to load it.")?;
+    }
+    if whole
+        && log.is_complete
+        && !options.syntax_only
+        && let Err(error) = replay(&log, options.databases.unwrap_or(databases))
+    {
+        writeln!(out, "A server would not start from this log: {error:#}")?;
+        return Ok(false);
+    }
     writeln!(out, "{}", if whole { "The log is whole." } else { "The log is not whole." })?;
     Ok(whole)
+}
+
+/// Executes the log with the server's own loader.
+fn replay(log: &Log, databases: u64) -> anyhow::Result<()> {
+    // With save points, a `FLUSHALL` in the log would empty the snapshot in the working folder.
+    let directives = [
+        vec!["databases".to_owned(), databases.to_string()],
+        vec!["save".to_owned(), String::new()],
+    ];
+    let sources = Sources {
+        file: None,
+        stdin: None,
+        environment: &[],
+        directives: &directives,
+        read: &mut |_| Ok(Vec::new()),
+    };
+    slotward_server::replay_aof(
+        slotward_config::load(Config::new(), sources)?,
+        &log.folder,
+        &log.names,
+    )
 }
 
 fn is_empty(disk: &Folder, name: &str) -> bool {
@@ -70,7 +115,7 @@ fn is_empty(disk: &Folder, name: &str) -> bool {
 }
 
 fn describe(checked: &Checked) -> String {
-    let Checked { bytes, keys, commands, verdict } = checked;
+    let Checked { bytes, keys, commands, verdict, .. } = checked;
     let content = match (keys, commands) {
         (0, commands) => format!("{bytes} bytes, {commands} commands"),
         (keys, 0) => format!("{bytes} bytes, {keys} keys"),
@@ -108,7 +153,12 @@ fn find(path: &Path) -> anyhow::Result<Log> {
         return of_manifest(folder, name);
     }
     let names = vec![name.to_owned()];
-    Ok(Log { disk: Folder::new(folder), folder: folder.to_owned(), names })
+    Ok(Log {
+        disk: Folder::new(folder),
+        folder: folder.to_owned(),
+        names,
+        is_complete: !name.ends_with(".incr.aof"),
+    })
 }
 
 fn of_manifest(folder: &Path, name: &str) -> anyhow::Result<Log> {
@@ -116,5 +166,5 @@ fn of_manifest(folder: &Path, name: &str) -> anyhow::Result<Log> {
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let manifest = Manifest::parse(&bytes).with_context(|| path.display().to_string())?;
     let names = manifest.parts().map(|part| part.name.clone()).collect();
-    Ok(Log { disk: Folder::new(folder), folder: folder.to_owned(), names })
+    Ok(Log { disk: Folder::new(folder), folder: folder.to_owned(), names, is_complete: true })
 }

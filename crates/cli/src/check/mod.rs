@@ -76,7 +76,7 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     bar.set_style(ProgressStyle::with_template(style)?.progress_chars("=> "));
     bar.enable_steady_tick(Duration::from_millis(100));
     let limits = EncodingLimits::default();
-    let read_limits = ReadLimits { string_bytes_max: u64::MAX };
+    let read_limits = ReadLimits::NONE;
     let mut reader = Reader::new(file, &limits, read_limits).passing_modules();
     let (mut found, mut db) = (Found::default(), 0);
     let outcome = loop {

@@ -20,6 +20,8 @@ pub struct Checked {
     pub keys: u64,
     /// Commands that are whole.
     pub commands: u64,
+    /// How many databases a server needs for it.
+    pub databases: u64,
     /// Whether all of it is.
     pub verdict: Verdict,
 }
@@ -72,10 +74,11 @@ impl Verdict {
 pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<Checked> {
     let mut source = disk.open(name)?;
     let bytes = source.len()?;
-    let mut checked = Checked { bytes, keys: 0, commands: 0, verdict: Verdict::Intact };
+    let mut checked =
+        Checked { bytes, keys: 0, commands: 0, databases: 1, verdict: Verdict::Intact };
     let mut from = 0;
     if begins_as_rdb(&mut *source)? {
-        match count_keys(source, &mut checked.keys) {
+        match count_keys(source, &mut checked) {
             Ok((file, end)) => (source, from) = (file, end),
             Err(why) => {
                 checked.verdict = Verdict::BadDataSet { why };
@@ -93,7 +96,11 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<Chec
                     checked.verdict = Verdict::TooLate { at };
                     return Ok(checked);
                 }
-                Ok(Some(unit)) => checked.commands += unit.len() as u64,
+                Ok(Some(unit)) => {
+                    checked.commands += unit.len() as u64;
+                    let highest = unit.commands().map(|(db, _)| db).fold(unit.db, u16::max);
+                    checked.databases = checked.databases.max(u64::from(highest) + 1);
+                }
                 Err(error) => {
                     checked.verdict = Verdict::Damaged { at, why: error.to_string() };
                     return Ok(checked);
@@ -117,13 +124,16 @@ fn is_after(unit: &[u8], until: i64) -> bool {
 /// Reads the data set at the beginning of a file; where it ends.
 fn count_keys(
     source: Box<dyn FileSource>,
-    keys: &mut u64,
+    checked: &mut Checked,
 ) -> Result<(Box<dyn FileSource>, u64), String> {
     let limits = EncodingLimits::default();
-    let mut reader = Reader::new(source, &limits, ReadLimits::default());
+    let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
     loop {
         match reader.next_event() {
-            Ok(Event::Entry(_)) => *keys += 1,
+            Ok(Event::Entry(_)) => checked.keys += 1,
+            Ok(Event::Select(db)) => {
+                checked.databases = checked.databases.max(db.saturating_add(1))
+            }
             Ok(Event::End) => break,
             Ok(_) => {}
             Err(error) => return Err(error.to_string()),

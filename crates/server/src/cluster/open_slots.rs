@@ -7,13 +7,14 @@
 //! **Invariant:** a slot that leaves is not among those that are served without a question, so that no key
 //! is created here behind the back of who moves them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use slotward_cluster::{OpenSlot, Route, SlotMap, SlotRanges};
 use slotward_commands::{CmdError, CommandId, Flags};
-use slotward_keyspace::{Db, Locked};
+use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_resp::Args;
 use slotward_types::{NodeId, Slot};
 
@@ -38,6 +39,33 @@ pub(crate) struct OpenSlots {
     disowned: Mutex<SlotRanges>,
     /// The last slot that changed its owner while it was migrating.
     last_left: Mutex<Option<Slot>>,
+    in_flight: Mutex<BTreeSet<(DbIndex, Vec<u8>)>>,
+}
+
+/// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would lead to the old copy.
+pub(crate) struct InFlight {
+    node: Arc<Node>,
+    key: (DbIndex, Vec<u8>),
+}
+
+impl InFlight {
+    /// To be called under the lock of the key's slot.
+    pub(crate) fn new(node: &Arc<Node>, db: DbIndex, name: &[u8]) -> InFlight {
+        let key = (db, name.to_vec());
+        node.open_slots.in_flight.lock().insert(key.clone());
+        InFlight { node: Arc::clone(node), key }
+    }
+
+    /// False once another `MIGRATE` of the same key has ended.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.node.open_slots.in_flight.lock().contains(&self.key)
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.node.open_slots.in_flight.lock().remove(&self.key);
+    }
 }
 
 /// Where the state of a slot is kept.
@@ -222,7 +250,10 @@ impl ExecutionContext<'_> {
         let (node, view) = (self.node, self.admission);
         let limits = &view.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, self.conn.db, view.now, view.policy, limits);
-        let is_there = |key: &&&[u8]| db.expires_at(&node.keyspace.key(key)).is_some();
+        let is_there = |key: &&&[u8]| {
+            db.expires_at(&node.keyspace.key(key)).is_some()
+                || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
+        };
         let found = keys.iter().filter(is_there).count();
         let is_asking = is_asking || flags.has(Flags::ASKING);
         if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_set {

@@ -123,6 +123,9 @@ fn ping(call: &mut NodeCall<'_>) -> CommandResult {
         return Ok(());
     }
     // Who asks whether the node is well is told.
+    if call.node.stalls.is_stuck() {
+        return Err(CmdError::text("ERR a worker of this node is stuck: see its log"));
+    }
     if call.word.is_master() && call.node.saves.refuses_writes(&call.live.settings) {
         return Err(CmdError::text(MISCONF));
     }

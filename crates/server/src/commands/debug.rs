@@ -30,6 +30,7 @@ const FORMS: &[&str] = &[
     "SLEEP <seconds>",
     "OBJECT <key>",
     "DIGEST",
+    "EXAMPLES",
     "DIGEST-VALUE <key> [<key> ...]",
     "SET-ACTIVE-EXPIRE 0|1",
     "SET-DISABLE-DENY-SCRIPTS 0|1",
@@ -56,6 +57,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("sleep", 3) => sleep(call).await,
             ("object", 3) => object(call).await,
             ("digest", 2) => digest(call).await,
+            ("examples", 2) => examples(call),
             ("digest-value", _) => digest_values(call).await,
             ("set-active-expire", 3) => switch(call, |node| &node.active_expiry),
             ("set-disable-deny-scripts", 3) => switch(call, |node| &node.scripts.allows_all),
@@ -104,6 +106,17 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             )),
         }
     })
+}
+
+/// The script of each row of the command table, by the command's name.
+fn examples(call: &mut NodeCall<'_>) -> CommandResult {
+    let registry = call.node.commands.registry();
+    call.reply.map(registry.len());
+    for id in registry.ids() {
+        call.reply.bulk(registry.full_name(id).as_bytes());
+        call.reply.bulk(registry.command(id).script.as_bytes());
+    }
+    Ok(())
 }
 
 /// Turns something on (1) or off (0).

@@ -138,7 +138,7 @@ pub(crate) fn load<R: Read>(
     let loader = Loader {
         keyspace,
         live,
-        limits: ReadLimits { string_bytes_max: live.settings.proto_max_bulk_len },
+        limits: ReadLimits::NONE,
         drop_due: AtomicBool::new(due == Due::Drop),
         now: clock::unix_now(),
         counts,

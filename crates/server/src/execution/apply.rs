@@ -81,7 +81,7 @@ fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Needs {
     let mut needs = Needs { slots: Vec::new(), whole: false, more: false };
     let mut indexes = Vec::new();
     for (_, argv) in commands {
-        let Found::Command(id) = table.find(*argv) else { continue };
+        let Found::Command(id) = table.find_logged(*argv) else { continue };
         indexes.clear();
         if table.registry().keys_of(id, *argv, &mut indexes).is_ok() {
             needs.slots.extend(indexes.iter().map(|index| slot_of(&argv[*index])));
@@ -89,6 +89,7 @@ fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Needs {
         let info = table.info(id);
         needs.whole |= info.exec.is_about_more_than_keys();
         needs.more |= follows_far_rules(node, info.flags);
+        needs.more |= table.registry().may_need_more(id) && !node.is_cluster();
     }
     needs.slots.sort_unstable();
     needs.slots.dedup();
@@ -403,7 +404,7 @@ impl<'w> Applier<'w> {
             ),
             reply: &mut lent.reply,
             random: &mut random,
-            settings: &self.live.data,
+            settings: &self.live.replayed,
             effects: &mut lent.effects,
             fieldsets: &mut fieldsets,
             first_key,

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use slotward_commands::{CommandId, Effects, Flags, Found};
 use slotward_resp::{Args, Reply};
@@ -102,6 +103,7 @@ impl ExecutionContext<'_> {
             return self.reject_busy(id, info.flags, text);
         }
         self.conn.last_command = id.0;
+        self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
         if argv.len() != info.brief_with {
             self.append_staged();
         }

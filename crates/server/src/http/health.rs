@@ -22,6 +22,11 @@ impl Verdict {
         Verdict { status: Status::OK, why: why.into() }
     }
 
+    /// A node with a stuck worker passes no check.
+    pub(super) fn unless_stuck(self, node: &Node) -> Verdict {
+        if node.stalls.is_stuck() { Verdict::not("a worker is stuck") } else { self }
+    }
+
     fn not(why: impl Into<String>) -> Verdict {
         Verdict { status: Status::SERVICE_UNAVAILABLE, why: why.into() }
     }

@@ -20,26 +20,27 @@ pub(super) const ROUTES: &[Route<Http>] = &[
     Route {
         path: "/health",
         access: Access::Anybody,
-        answer: |_, _| now(health::Verdict::well("alive")),
+        answer: |http, _| now(http, health::Verdict::well("alive")),
     },
     Route {
         path: "/health/ready",
         access: Access::Anybody,
-        answer: |http, _| now(health::of(&http.node).ready()),
+        answer: |http, _| now(http, health::of(&http.node).ready()),
     },
     Route {
         path: "/health/master",
         access: Access::Anybody,
-        answer: |http, _| now(health::of(&http.node).master()),
+        answer: |http, _| now(http, health::of(&http.node).master()),
     },
     Route {
         path: "/health/replica",
         access: Access::Anybody,
-        answer: |http, request| now(health::of(&http.node).replica(request.asked("lag"))),
+        answer: |http, request| now(http, health::of(&http.node).replica(request.asked("lag"))),
     },
 ];
 
-fn now<'a>(verdict: health::Verdict) -> Answer<'a> {
+fn now<'a>(http: &Http, verdict: health::Verdict) -> Answer<'a> {
+    let verdict = verdict.unless_stuck(&http.node);
     Box::pin(async move { Response::text(verdict.status, &verdict.why) })
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct Live {
     pub(crate) settings: Arc<Settings>,
     /// What data commands look at.
     pub(crate) data: DataSettings,
+    /// The same for commands of a master or a file. They were accepted once, perhaps under a higher limit.
+    pub(crate) replayed: DataSettings,
     /// What a client may send.
     pub(crate) limits: Limits,
     /// From what on a command is logged.
@@ -37,8 +39,10 @@ pub(crate) struct Live {
 impl Live {
     /// What follows from these settings.
     pub(crate) fn new(settings: Arc<Settings>) -> Live {
+        let data = data_settings(&settings);
         Live {
-            data: data_settings(&settings),
+            replayed: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
+            data,
             limits: Limits {
                 bulk_bytes_max: bytes(settings.proto_max_bulk_len),
                 ..Limits::default()

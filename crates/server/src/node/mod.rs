@@ -58,6 +58,7 @@ use crate::services::pressure::Pressure;
 use crate::services::pubsub::PubSub;
 use crate::services::rollback::Rollbacks;
 use crate::services::search::Search;
+use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
@@ -147,6 +148,8 @@ pub(crate) struct Node {
     pub(crate) active_expiry: AtomicBool,
     /// `DEBUG PAUSE-CRON`: nothing happens by itself, not even the end.
     pub(crate) timers_paused: AtomicBool,
+    /// Whether the watchdog has found a worker blocked.
+    pub(crate) stalls: Stalls,
     /// The snapshot file.
     pub(crate) saves: Saves,
     /// What snapshots hold in memory.
@@ -238,7 +241,7 @@ impl Node {
         let (clients, threads) = (Arc::<Clients>::default(), origin.workers + 1);
         let lazy_free = LazyFree::start(settings.bio_cpulist.clone())?;
         let (gates, pubsub) = (Arc::new(Gates::new(threads)), Arc::new(PubSub::new(threads)));
-        let node = Node {
+        Ok(Node::into_shared(Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
             live: ArcSwap::from_pointee(Live::new(settings.clone())),
@@ -277,6 +280,7 @@ impl Node {
             shutdown: Shutdown::default(),
             active_expiry: AtomicBool::new(true),
             timers_paused: AtomicBool::new(false),
+            stalls: Stalls::default(),
             saves: Saves::default(),
             pressure: Arc::default(),
             rollbacks: Rollbacks::default(),
@@ -294,8 +298,7 @@ impl Node {
             workers: OnceLock::new(),
             applier: OnceLock::new(),
             seed: seed[2].rotate_left(17) ^ seed[3],
-        };
-        Ok(node.into_shared())
+        }))
     }
 
     fn into_shared(self) -> Arc<Node> {

@@ -137,6 +137,11 @@ impl Shutdown {
         self.0.send_replace(Stage::Begun);
     }
 
+    /// Whether the end has been asked for.
+    pub(crate) fn is_asked(&self) -> bool {
+        *self.0.borrow() >= Stage::Asked
+    }
+
     /// Whether the end has begun.
     pub(crate) fn has_begun(&self) -> bool {
         *self.0.borrow() == Stage::Begun

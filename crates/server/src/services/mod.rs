@@ -17,6 +17,7 @@ pub(crate) mod pubsub;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;
 pub(crate) mod search;
+pub(crate) mod stalls;
 pub(crate) mod stats;
 pub(crate) mod tls;
 pub(crate) mod tracking;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU16, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slotward_commands::{CommandId, Removal};
@@ -51,6 +51,8 @@ pub(crate) struct CommandCounters {
 #[repr(align(128))]
 #[derive(Debug)]
 pub(crate) struct WorkerStats {
+    /// One more than the id of the last command that it began.
+    pub(crate) last_command: AtomicU16,
     /// Commands executed.
     pub(crate) commands: Counter,
     /// Ticks that they took.
@@ -89,6 +91,7 @@ impl WorkerStats {
     /// Counters at zero for this many commands.
     pub(crate) fn new(commands: usize) -> Self {
         WorkerStats {
+            last_command: AtomicU16::new(0),
             commands: Counter::default(),
             ticks: Counter::default(),
             bytes_in: Counter::default(),

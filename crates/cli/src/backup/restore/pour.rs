@@ -57,7 +57,7 @@ pub(super) fn pour(path: &Path, index: usize, target: &mut dyn Target) -> anyhow
     bar.set_prefix(format!("restoring shard {}", index + 1));
     bar.enable_steady_tick(Duration::from_millis(100));
     let limits = EncodingLimits::default();
-    let mut reader = Reader::new(file, &limits, ReadLimits { string_bytes_max: u64::MAX });
+    let mut reader = Reader::new(file, &limits, ReadLimits::NONE);
     let (mut db, mut keys) = (0, 0);
     loop {
         match reader.next_event().context("a data set cannot be restored")? {

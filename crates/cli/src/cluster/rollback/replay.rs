@@ -183,7 +183,7 @@ fn read_keys(
     mut send: impl FnMut(&mut Summary, u16, &Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let limits = EncodingLimits::default();
-    let mut reader = Reader::new(source, &limits, ReadLimits { string_bytes_max: u64::MAX });
+    let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
     let mut db = 0;
     loop {
         let at = reader.position();

@@ -202,6 +202,10 @@ pub(super) async fn run(parts: Parts) {
     agent.connect_to(sentinels);
     let mut ticked = Instant::now();
     loop {
+        // To sentinels and replicas the node then looks frozen.
+        while agent.node.stalls.is_stuck() {
+            tokio::time::sleep(TICK).await;
+        }
         tokio::select! {
             input = inbox.recv() => match input {
                 Some(Input::Released) | None => return,
@@ -475,6 +479,9 @@ impl Agent {
                     stream.say(message);
                 }
             }
+            NodeEffect::Propose(id, entry) if self.blames_replica(&entry) => {
+                drop(self.to_self.send(Input::Event(NodeEvent::Proposed(id, Outcome::Unknown))));
+            }
             NodeEffect::Propose(id, entry) => self.propose(id, entry),
             NodeEffect::Follow { epoch, master, host, port } => {
                 let secured = self.node.live.load().settings.tls_replication;
@@ -599,6 +606,15 @@ impl Agent {
                 drop(to.send(answer));
             }
         }
+    }
+
+    /// Whether the entry shrinks the in-sync set while a worker is blocked. The replica may have answered, and it is
+    /// needed as a successor.
+    fn blames_replica(&self, entry: &Entry) -> bool {
+        let Entry::SetInSync { shard, members, .. } = entry else { return false };
+        let shard = self.machine.topology().and_then(|topology| topology.shards.get(shard));
+        self.node.stalls.is_blocked()
+            && shard.is_some_and(|shard| !shard.in_sync.members.is_subset(members))
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {

@@ -30,7 +30,7 @@ fn transcribe(
     base: &str,
     live: &Live,
 ) -> anyhow::Result<u64> {
-    let limits = ReadLimits { string_bytes_max: live.settings.proto_max_bulk_len };
+    let limits = ReadLimits::NONE;
     let mut reader = Reader::new(disk.open(snapshot)?, &live.data.limits, limits);
     let mut file = BufWriter::with_capacity(
         1 << 20,

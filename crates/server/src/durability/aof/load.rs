@@ -13,7 +13,7 @@ use slotward_cluster::ShardId;
 use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
 use slotward_persist::Disk;
-use slotward_persist::aof::{CommandFile, Journal, Part, begins_as_rdb};
+use slotward_persist::aof::{CommandFile, Journal, begins_as_rdb};
 
 use slotward_replication::StreamError;
 use slotward_resp::Args;
@@ -171,7 +171,7 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
     for (index, (part, len)) in files.iter().enumerate() {
         // Files behind the last command say nothing.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
-        position = position.then(loader.load(part, index == 0, is_last).await?);
+        position = position.then(loader.load(&part.name, index == 0, is_last).await?);
         loader.bytes_before += len;
     }
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
@@ -182,6 +182,25 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
     node.saves.on_kept(node.stats.changes());
     tracing::info!("DB loaded from append only file: {:.3} seconds", begun.elapsed().as_secs_f64());
     Ok(position)
+}
+
+/// Loads these files, and cuts none of them.
+pub(crate) async fn load_read_only(
+    node: &Arc<Node>,
+    folder: &Path,
+    names: &[String],
+) -> anyhow::Result<()> {
+    let settings = &Settings {
+        aof_load_truncated: false,
+        aof_load_corrupt_tail_max_size: 0,
+        ..Settings::clone(&node.live.load().settings)
+    };
+    let (disk, now) = (Folder::new(folder), node.loading.begin(0));
+    let loader = Loader { node, settings, disk, now, bytes_before: 0, has_base: false };
+    for name in names {
+        loader.load(name, false, false).await?;
+    }
+    Ok(())
 }
 
 struct Loader<'n> {
@@ -195,9 +214,8 @@ struct Loader<'n> {
 }
 
 impl Loader<'_> {
-    async fn load(&self, part: &Part, is_first: bool, is_last: bool) -> anyhow::Result<Tracker> {
+    async fn load(&self, name: &str, is_first: bool, is_last: bool) -> anyhow::Result<Tracker> {
         let begun = Instant::now();
-        let name = &part.name;
         let mut source = self.disk.open(name)?;
         let mut from = 0;
         if begins_as_rdb(&mut *source)? {
@@ -224,7 +242,7 @@ impl Loader<'_> {
         };
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
-        let (now, before, known) = (self.now.clone(), self.bytes_before, name.clone());
+        let (now, before, known) = (self.now.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
             // Nobody waits any more when the process is told to end.
             let _unwanted = sender.send(replay(worker, file, &known, damage, &now, before).await);

@@ -39,6 +39,7 @@ use crate::services::gates::Gates;
 
 pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
 pub(crate) use info::fields;
+pub(crate) use load::load_read_only;
 pub(crate) use load::start;
 pub(crate) use rewrite::tick;
 pub(crate) use tail::read_tail;

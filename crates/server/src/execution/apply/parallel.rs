@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use slotward_commands::{Flags, Group};
 use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, Span};
 use smallvec::SmallVec;
@@ -75,13 +76,15 @@ pub(crate) struct ParallelApplier<'w> {
     /// The first is the dealer's own.
     lanes: Vec<Lane>,
     taken: usize,
+    /// Whether one of them stores a whole value (`RESTORE`), which may bring the first rule that leads to another slot.
+    has_restore: bool,
 }
 
 impl<'w> ParallelApplier<'w> {
     /// A parallel with nothing to do.
     pub(crate) fn new(worker: &'w Rc<Worker>) -> ParallelApplier<'w> {
         let lanes = (0..=worker.node.worker_count()).map(|_| Lane::default()).collect();
-        ParallelApplier { worker, lanes, taken: 0 }
+        ParallelApplier { worker, lanes, taken: 0, has_restore: false }
     }
 
     /// Whether enough was taken.
@@ -95,7 +98,9 @@ impl<'w> ParallelApplier<'w> {
         let node = &self.worker.node;
         let [(db, argv)] = commands else { return false };
         let Some(command) = Simple::of(node, *db, *argv) else { return false };
-        if command.may_need_more(node) {
+        let row = node.commands.registry().command(command.id);
+        if command.may_need_more(node) || (self.has_restore && row.flags.has(Flags::FOLLOWS_RULES))
+        {
             return false;
         }
         if self.taken == 0 && node.barrier.is_wanted() {
@@ -104,6 +109,7 @@ impl<'w> ParallelApplier<'w> {
         let lane = command.place().0.index() % self.lanes.len();
         self.lanes[lane].take(*db, *argv);
         self.taken += 1;
+        self.has_restore |= row.group == Group::Generic && row.flags.has(Flags::DENYOOM);
         true
     }
 
@@ -112,6 +118,7 @@ impl<'w> ParallelApplier<'w> {
     /// # Errors
     /// A command that failed. All others were applied.
     pub(crate) async fn finish(&mut self, after: impl FnOnce()) -> Result<(), Unapplied> {
+        self.has_restore = false;
         if std::mem::take(&mut self.taken) == 0 {
             return Ok(());
         }

@@ -135,7 +135,7 @@ impl Copies {
     fn insert(&mut self, context: &ExecutionContext<'_>, parcel: &Parcel) {
         let limits = &context.admission.live.data.limits;
         // It is here already, however long it is.
-        let any = ReadLimits { string_bytes_max: u64::MAX };
+        let any = ReadLimits::NONE;
         let value = slotward_rdb::restore(&parcel.dump, limits, any)
             .expect("what was just written can be read");
         let key = self.keyspace.key(&parcel.key);

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{CommandId, Flags, Found, KeyShape};
+use slotward_commands::{Access, CommandId, Flags, Found, KeyShape};
 use slotward_keyspace::{Key, Locked};
 use slotward_resp::{Args, Reply};
 use slotward_script::{Called, Host, ScriptFlags, Spread, Tick};
@@ -325,6 +325,9 @@ impl Caller<'_, '_> {
                 return Err(NOT_LOCAL.into());
             }
         }
+        if info.exec.is_about_more_than_keys() && !names_keys(node, id) {
+            return self.hold_all().map(|()| None);
+        }
         match info.shape {
             KeyShape::One(index) => {
                 let Some(bytes) = argv.get(index.into()) else { return Ok(None) };
@@ -332,13 +335,7 @@ impl Caller<'_, '_> {
                 self.hold(key.slot, info.flags)?;
                 Ok(Some(key))
             }
-            KeyShape::None => {
-                let is_about_data = info.flags.is_of_data();
-                if info.exec.is_about_more_than_keys() && is_about_data {
-                    self.hold_all()?;
-                }
-                Ok(None)
-            }
+            KeyShape::None => Ok(None),
             _ => {
                 if info.flags.has(Flags::BLOCKING) && asks_to_block(argv) {
                     let is_group = info.flags.has(Flags::WRITE);
@@ -427,6 +424,11 @@ impl Caller<'_, '_> {
         session.need = Some(Need::All);
         Err(Stop::Waits)
     }
+}
+
+/// Whether the arguments of a command name keys. A node command without any may look at every slot.
+fn names_keys(node: &Node, id: CommandId) -> bool {
+    node.commands.registry().command(id).keys.iter().any(|keys| !keys.access.has(Access::NOT_KEY))
 }
 
 /// Writes what a script says to the log.

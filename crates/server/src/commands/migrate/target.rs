@@ -1,0 +1,167 @@
+//! The connection to the server that gets the keys.
+
+use std::time::Duration;
+
+use slotward_client::RespClient;
+use slotward_commands::CmdError;
+use slotward_resp::{Value, encode_command};
+use slotward_tls::Wire;
+use tokio::time::timeout;
+
+use super::Options;
+use super::transfer::Dumped;
+use crate::execution::call::NodeCall;
+use crate::node::Node;
+use crate::services::cached_sockets::Purpose;
+use crate::services::fencing::Token;
+
+const NOT_CONNECTED: CmdError = CmdError::text("IOERR error or timeout connecting to the client");
+const NO_REPLY: CmdError = CmdError::text("IOERR error or timeout reading from target instance");
+
+/// The other server.
+pub(super) struct Target {
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) db: i64,
+    pub(super) timeout: Duration,
+    /// Whether the worker itself waits for it, as it has to in a transaction or a script.
+    pub(super) blocks: bool,
+}
+
+/// The error for an error of the other server.
+pub(super) fn refused(text: &str) -> CmdError {
+    CmdError::Other(format!("ERR Target instance replied with error: {text}").into())
+}
+
+impl Target {
+    /// Sends keys, and returns the reply to each.
+    pub(super) async fn send(
+        &self,
+        call: &NodeCall<'_>,
+        options: &Options,
+        keys: &[Dumped],
+    ) -> Result<Vec<Value>, CmdError> {
+        let (node, token) = (&**call.node, self.token(call));
+        let request = self.request(node, options, token, keys);
+        let preamble = usize::from(options.login.is_some()) + 1;
+        // The reply to the token does not count: an older node does not know tokens.
+        let first_key = preamble + usize::from(token.is_some());
+        let exchange = || self.exchange(node, &request, first_key + keys.len());
+        let mut replies = if self.blocks { block_on(exchange) } else { exchange().await }?;
+        for reply in &replies[..preamble] {
+            if let Value::Error(text) = reply {
+                return Err(refused(text));
+            }
+        }
+        Ok(replies.split_off(first_key))
+    }
+
+    async fn exchange(
+        &self,
+        node: &Node,
+        request: &[u8],
+        replies: usize,
+    ) -> Result<Vec<Value>, CmdError> {
+        // Cached sockets belong to the runtimes of the workers.
+        let cache = Some(&node.cached_sockets).filter(|_| !self.blocks);
+        let mut cached = cache.and_then(|cache| cache.take(Purpose::Keys, &self.host, self.port));
+        loop {
+            let was_cached = cached.is_some();
+            let mut client = match cached.take() {
+                Some(stream) => RespClient::new(stream, self.timeout),
+                None => self.connect(node).await?,
+            };
+            match timeout(self.timeout, client.exchange(request, replies)).await {
+                Ok(Ok(replies)) => {
+                    if let Some(cache) = cache {
+                        cache.keep(Purpose::Keys, &self.host, self.port, client.into_parts().0);
+                    }
+                    return Ok(replies);
+                }
+                // It may have been closed long ago, with nothing sent over it.
+                Ok(Err(_)) if was_cached => {}
+                _ => {
+                    node.moves.fencing.on_timeout();
+                    return Err(NO_REPLY);
+                }
+            }
+        }
+    }
+
+    async fn connect(&self, node: &Node) -> Result<RespClient<Wire>, CmdError> {
+        let tls = node.security.of_cluster(&node.live.load().settings);
+        let address = (self.host.as_str(), self.port);
+        RespClient::connect(tls.as_deref(), address, self.timeout, self.timeout)
+            .await
+            .map_err(|_| NOT_CONNECTED)
+    }
+
+    /// The fencing token, if the target may be a node of this cluster.
+    fn token(&self, call: &NodeCall<'_>) -> Option<Token> {
+        let map = call.node.slot_map.load();
+        let mut ports = map
+            .topology()
+            .nodes
+            .values()
+            .flat_map(|node| [node.port_for(false), node.port_for(true)]);
+        let source =
+            map.me().filter(|_| call.node.is_cluster() && ports.any(|port| port == self.port))?;
+        Some(Token { source, epoch: call.word.epoch(), attempt: call.node.moves.fencing.attempt() })
+    }
+
+    fn request(
+        &self,
+        node: &Node,
+        options: &Options,
+        token: Option<Token>,
+        keys: &[Dumped],
+    ) -> Vec<u8> {
+        let mut out = Vec::new();
+        if let Some((user, password)) = &options.login {
+            let words = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
+            let words: Vec<&[u8]> = words.into_iter().flatten().collect();
+            encode_command(&mut out, words);
+        }
+        encode_command(&mut out, [&b"SELECT"[..], self.db.to_string().as_bytes()]);
+        if let Some(Token { source, epoch, attempt }) = token {
+            let words = [
+                "SLOTWARD",
+                "FENCE",
+                &source.to_string(),
+                &epoch.0.to_string(),
+                &attempt.to_string(),
+            ];
+            encode_command(&mut out, words.map(str::as_bytes));
+        }
+        let name: &[u8] = if node.is_cluster() { b"RESTORE-ASKING" } else { b"RESTORE" };
+        for dumped in keys {
+            // A key that was deleted is restored with an expiry time in the past, which deletes the copy.
+            let ttl = dumped.ttl.unwrap_or(1).to_string();
+            let mut words = vec![name, &dumped.key.name, ttl.as_bytes(), &dumped.payload];
+            words.extend((options.replaces || dumped.key.was_sent).then_some(&b"REPLACE"[..]));
+            words.extend(dumped.ttl.is_none().then_some(&b"ABSTTL"[..]));
+            encode_command(&mut out, words);
+        }
+        out
+    }
+}
+
+/// Runs a future on a runtime of its own, while the calling thread waits.
+fn block_on<T: Send, F: Future<Output = Result<T, CmdError>>>(
+    start: impl FnOnce() -> F + Send,
+) -> Result<T, CmdError> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|_| NOT_CONNECTED)?;
+        let outcome = runtime.block_on(start());
+        // A name lookup may outlast the timeout.
+        runtime.shutdown_background();
+        outcome
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("migrate".into()).spawn_scoped(scope, run);
+        thread.map_err(|_| NOT_CONNECTED)?.join().expect("the exchange does not panic")
+    })
+}

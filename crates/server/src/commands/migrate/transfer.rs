@@ -1,0 +1,217 @@
+//! Dumping keys and removing them once the other server has them.
+//!
+//! A key stays usable while it is sent. If it changes meanwhile it is sent again, in the end under its slot's lock.
+//!
+//! **Invariant:** a key is removed here only as the other server has it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use slotward_commands::{CmdError, EventClass};
+use slotward_keyspace::{Db, Locked, Str, ValueRef, Watch};
+use slotward_resp::{OwnedArgs, Value};
+use slotward_types::slot_of;
+
+use super::Options;
+use super::target::{Target, refused};
+use crate::cluster::open_slots::InFlight;
+use crate::execution::call::{CommandResult, NodeCall};
+use crate::platform::clock;
+
+/// How often a key is sent without its slot's lock.
+const TRIES: usize = 3;
+/// The longest wait for the other server under a slot's lock, during which the node cannot change its role.
+const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A key that has yet to move.
+pub(super) struct Pending {
+    pub(super) name: Vec<u8>,
+    /// Whether the other server has an older copy.
+    pub(super) was_sent: bool,
+    in_flight: Option<InFlight>,
+}
+
+/// A key as it was when it was read.
+pub(super) struct Dumped {
+    pub(super) key: Pending,
+    pub(super) payload: Vec<u8>,
+    /// In milliseconds, 0 if it does not expire. `None` if the key was deleted after it had been sent.
+    pub(super) ttl: Option<i64>,
+    /// The other ends of its compaction rules, in a slot that moves. Apart, each would drop the rule.
+    linked: Vec<Vec<u8>>,
+    watch: Watch,
+}
+
+struct Transfer<'o> {
+    options: &'o Options,
+    target: Target,
+    has_sent: bool,
+    /// The first error of the other server.
+    refusal: Option<String>,
+}
+
+impl Pending {
+    fn new(name: Vec<u8>) -> Pending {
+        Pending { name, was_sent: false, in_flight: None }
+    }
+}
+
+/// Moves the keys. False if none of them exists.
+pub(super) async fn run(
+    call: &mut NodeCall<'_>,
+    options: &Options,
+    target: Target,
+) -> Result<bool, CmdError> {
+    let mut transfer = Transfer { options, target, has_sent: false, refusal: None };
+    let names: BTreeSet<&Vec<u8>> = options.keys.iter().collect();
+    let mut keys: Vec<Pending> = names.into_iter().cloned().map(Pending::new).collect();
+    if let Some(locked) = call.held.take() {
+        let sent = transfer.send_locked(call, locked, keys).await;
+        call.held = Some(locked);
+        sent?;
+    } else {
+        let mut linked = Vec::new();
+        for _ in 0..TRIES {
+            keys = transfer.send_unlocked(call, keys, &mut linked).await?;
+        }
+        transfer.target.timeout = transfer.target.timeout.min(LOCKED_TIMEOUT);
+        let worker = call.worker;
+        for key in keys.into_iter().chain(linked) {
+            let (inside, guard) = worker.lock(slot_of(&key.name)).await;
+            let _stay = worker.node.barrier.stay();
+            drop(inside);
+            transfer.send_locked(call, &mut Locked::from(guard), vec![key]).await?;
+        }
+    }
+    transfer.refusal.map_or(Ok(transfer.has_sent), |text| Err(refused(&text)))
+}
+
+impl Transfer<'_> {
+    /// Sends keys while clients use them, and returns those that have changed. Linked keys are set aside.
+    async fn send_unlocked(
+        &mut self,
+        call: &mut NodeCall<'_>,
+        keys: Vec<Pending>,
+        linked: &mut Vec<Pending>,
+    ) -> Result<Vec<Pending>, CmdError> {
+        let (worker, mut all, mut changed) = (call.worker, Vec::new(), Vec::new());
+        for key in keys {
+            let (_inside, guard) = worker.lock(slot_of(&key.name)).await;
+            match self.dump(call, &mut Locked::from(guard), key) {
+                Some(dumped) if !dumped.linked.is_empty() => linked.push(dumped.key),
+                dumped => all.extend(dumped),
+            }
+        }
+        for dumped in self.send(call, all).await? {
+            let (_inside, guard) = worker.lock(slot_of(&dumped.key.name)).await;
+            if dumped.watch.is_dirty() {
+                changed.push(Pending { was_sent: true, ..dumped.key });
+            } else {
+                remove(call, &mut Locked::from(guard), dumped.key)?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Sends keys whose slots are held, with those that they are linked to.
+    async fn send_locked(
+        &mut self,
+        call: &mut NodeCall<'_>,
+        locked: &mut Locked<'static>,
+        mut keys: Vec<Pending>,
+    ) -> CommandResult {
+        let mut names: BTreeSet<Vec<u8>> = keys.iter().map(|key| key.name.clone()).collect();
+        let mut all = Vec::new();
+        while let Some(key) = keys.pop() {
+            let Some(mut dumped) = self.dump(call, locked, key) else { continue };
+            keys.extend(
+                dumped.linked.drain(..).filter(|name| names.insert(name.clone())).map(Pending::new),
+            );
+            all.push(dumped);
+        }
+        self.send(call, all)
+            .await?
+            .into_iter()
+            .try_for_each(|dumped| remove(call, locked, dumped.key))
+    }
+
+    /// Returns the keys that are to be removed here.
+    async fn send(
+        &mut self,
+        call: &NodeCall<'_>,
+        all: Vec<Dumped>,
+    ) -> Result<Vec<Dumped>, CmdError> {
+        if all.is_empty() {
+            return Ok(all);
+        }
+        let (replies, mut moved) = (self.target.send(call, self.options, &all).await?, Vec::new());
+        self.has_sent = true;
+        for (dumped, reply) in all.into_iter().zip(replies) {
+            match reply {
+                Value::Error(text) => _ = self.refusal.get_or_insert(text),
+                _ if self.options.copies => {}
+                _ => moved.push(dumped),
+            }
+        }
+        Ok(moved)
+    }
+
+    /// Reads a key, if there is anything to send, and watches it from now on.
+    fn dump(
+        &self,
+        call: &mut NodeCall<'_>,
+        locked: &mut Locked<'static>,
+        mut key: Pending,
+    ) -> Option<Dumped> {
+        let (node, db) = (call.node, call.conn.db);
+        let found = node.keyspace.key(&key.name);
+        let is_moving = !self.options.copies && node.open_slots.is_open(found.slot);
+        let watch = node.keyspace.watch(locked.guard(found.slot).expect("it is held"), db, &found);
+        let (now, policy) = (clock::unix_now(), node.expiry_policy());
+        let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
+        let ttl = view.expires_at(&found).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
+        let value = view.peek(&found).unwrap_or(ValueRef::String(Str::Int(0)));
+        let (payload, mut linked) = (slotward_rdb::dump(&value, true), Vec::new());
+        if let (ValueRef::Series(series), true) = (value, is_moving) {
+            let ends = series.rules().iter().map(|rule| &*rule.dest).chain(series.source());
+            linked.extend(ends.filter(|name| slot_of(name) == found.slot).map(<[u8]>::to_vec));
+        }
+        linked.retain(|name| view.peek_series(&node.keyspace.key(name)).is_some());
+        call.propagate_expired(&mut view);
+        // If it is gone because it has moved in another way, the copy may be the only one.
+        let deletes_copy = key.was_sent
+            && key.in_flight.as_ref().is_some_and(InFlight::is_exclusive)
+            && node.role.load() == call.word
+            && (is_moving || node.served.contains(found.slot));
+        if !self.options.copies {
+            key.in_flight.get_or_insert_with(|| InFlight::new(node, db, &key.name));
+        }
+        (ttl.is_some() || deletes_copy).then_some(Dumped { key, payload, ttl, linked, watch })
+    }
+}
+
+/// Removes a key that the other server has.
+fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending) -> CommandResult {
+    let (node, db) = (call.node, call.conn.db);
+    if node.role.load() != call.word {
+        return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
+    }
+    let key = node.keyspace.key(&moved.name);
+    let (now, policy) = (clock::unix_now(), node.expiry_policy());
+    let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
+    if view.remove(&key) {
+        call.worker.stats.changes.add(1);
+        let command: OwnedArgs = [&b"DEL"[..], key.bytes].into_iter().collect();
+        if let Some(effects) = &mut call.conn.propagated {
+            effects.push((db, command));
+        } else {
+            node.replication.tell_time(now);
+            call.conn.last_write =
+                node.replication.append(Some(key.slot), &[(db, command.as_args())]);
+        }
+        node.pubsub.notify(call.live.data.notify, (EventClass::GENERIC, "del"), db, key.bytes);
+    }
+    call.propagate_expired(&mut view);
+    node.tracking.flush();
+    Ok(())
+}

@@ -1,0 +1,27 @@
+//! What the watchdog has found.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The state of the slowest worker.
+#[derive(Debug, Default)]
+pub(crate) struct Stalls {
+    is_blocked: AtomicBool,
+    is_stuck: AtomicBool,
+}
+
+impl Stalls {
+    /// Whether a worker has not run its last probe. It reads no acknowledgements of replicas meanwhile.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    /// Whether that has lasted for `worker-timeout-ms`.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, is_blocked: bool, is_stuck: bool) {
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
+        self.is_stuck.store(is_stuck, Ordering::Relaxed);
+    }
+}

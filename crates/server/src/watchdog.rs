@@ -1,0 +1,110 @@
+//! Notices workers that are stuck.
+//!
+//! Each worker gets an empty task again and again. One that does not run it within `worker-timeout-ms` is stuck. Long
+//! scripts and commands that wait let their worker run other tasks, so they do not count.
+//!
+//! While a worker is stuck, the node fails its health checks and sends no heartbeats, and a shutdown waits for nothing.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use slotward_commands::CommandId;
+
+use crate::durability::aof;
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+const INTERVAL_MS: u64 = 250;
+/// How long the append-only log may take to reach the disk before a stuck node exits.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+struct Probe {
+    /// The task holds a clone until it has run.
+    task: Arc<()>,
+    /// Counted in rounds and not by the clock: a process that was suspended is not stuck.
+    waited_ms: u64,
+    is_stuck: bool,
+}
+
+/// Starts the thread, which ends with the workers.
+pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
+    let node = Arc::clone(node);
+    thread::Builder::new().name("watchdog".into()).spawn(move || run(&node)).map(drop)
+}
+
+fn run(node: &Arc<Node>) {
+    let mut probes: Vec<Probe> = (0..=node.worker_count()).map(|_| Probe::default()).collect();
+    while !node.shutdown.has_begun() || probes.iter().any(Probe::is_pending) {
+        thread::sleep(Duration::from_millis(INTERVAL_MS));
+        probes.iter_mut().enumerate().for_each(|(index, probe)| probe.check(node, index));
+        let is_stuck = probes.iter().any(|probe| probe.is_stuck);
+        node.stalls.set(probes.iter().any(|probe| probe.waited_ms > 0), is_stuck);
+        if is_stuck && node.shutdown.is_asked() {
+            exit(node);
+        }
+    }
+}
+
+impl Probe {
+    fn is_pending(&self) -> bool {
+        Arc::strong_count(&self.task) > 1
+    }
+
+    fn check(&mut self, node: &Node, index: usize) {
+        if !self.is_pending() {
+            if std::mem::take(&mut self.is_stuck) {
+                tracing::warn!("worker-{index} runs again after {} ms", self.waited_ms);
+            }
+            self.waited_ms = 0;
+            let token = Arc::clone(&self.task);
+            let task = move |_: Rc<Worker>| async move { drop(token) };
+            return if index < node.worker_count() {
+                node.spawn_on(index, task)
+            } else {
+                node.spawn_on_applier(task)
+            };
+        }
+        self.waited_ms += INTERVAL_MS;
+        let timeout_ms = node.live.load().settings.worker_timeout_ms;
+        if timeout_ms > 0 && self.waited_ms >= timeout_ms && !self.is_stuck {
+            self.is_stuck = true;
+            let command =
+                node.stats.worker(index).last_command.load(Ordering::Relaxed).checked_sub(1);
+            tracing::error!(
+                event = "worker-stuck",
+                last_command = command.map(|id| node.commands.registry().full_name(CommandId(id))),
+                thread = thread_state(index),
+                advice = "a replica takes over; SIGTERM ends this node without a snapshot",
+                "worker-{index} is stuck: it has run no other task for {} ms",
+                self.waited_ms
+            );
+        }
+    }
+}
+
+/// The id of a worker's thread, and the kernel function in which it waits.
+fn thread_state(index: usize) -> Option<String> {
+    fs::read_dir("/proc/self/task").ok()?.flatten().find_map(|task| {
+        let read = |name| fs::read_to_string(task.path().join(name)).ok();
+        read("comm").filter(|name| name.trim() == format!("worker-{index}"))?;
+        let waits =
+            read("wchan").filter(|name| name != "0").map(|name| format!(" waits in {name}"));
+        Some(format!("{}{}", task.file_name().display(), waits.unwrap_or_default()))
+    })
+}
+
+fn exit(node: &Arc<Node>) -> ! {
+    tracing::error!("a worker is stuck: exiting without a handover or a snapshot");
+    let (node, (done, is_done)) = (Arc::clone(node), std::sync::mpsc::channel::<()>());
+    // The stuck worker may hold a lock that this needs.
+    let _syncing = thread::Builder::new().spawn(move || {
+        aof::finish(&node);
+        drop(done);
+    });
+    let _timed_out = is_done.recv_timeout(SYNC_TIMEOUT);
+    std::process::exit(1)
+}
