@@ -143,7 +143,7 @@ fn without_spares_its_slots_are_spread() {
 #[test]
 fn a_plain_group_without_nodes_is_reported() {
     let mut survey = survey(vec![Node { met: false, ..node("a", None) }]);
-    survey.status.as_mut().unwrap().shards[0].slots.clear();
+    survey.status.as_mut().unwrap().shards.iter_mut().for_each(|shard| shard.slots.clear());
     assert_eq!(plan(&survey).blocked, ["a: no node of this group runs: start one"]);
 }
 
