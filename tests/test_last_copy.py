@@ -193,9 +193,11 @@ def test_a_replica_sends_bounded_reads_of_a_migrating_slot_to_its_master(start):
 
 
 def test_a_replica_that_lost_its_folder_is_added_to_its_old_shard(start_node):
-    *masters, replica = [start_node("--cluster-enabled", "yes") for _ in range(4)]
-    run("cluster", "create", "--masters", 3, *(master.address for master in masters))
-    run("cluster", "add", replica.address, "--replica-of", masters[1].address, "--cluster", masters[0].address)
+    options = ("--cluster-enabled", "yes", "--cluster-allow-replica-migration", "no")
+    *masters, other, replica = [start_node(*options) for _ in range(4)]
+    run("cluster", "create", "--masters", 2, *(master.address for master in masters))
+    for node in (other, replica):
+        run("cluster", "add", node.address, "--replica-of", masters[1].address, "--cluster", masters[0].address)
     wipe(replica)
     run("cluster", "add", replica.start().address, "--cluster", masters[0].address)
     assert replica.info("replication")["master_port"] == masters[1].port
