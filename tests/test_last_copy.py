@@ -21,6 +21,14 @@ def migrate(source, target, keys):
     source.call("MIGRATE", harness.HOST, target.port, "", 0, 5000, "KEYS", *(f"{{b}}old{n}" for n in range(keys)))
 
 
+def recover(node):
+    """Recovers as soon as the sentinels have lost their connection to a master."""
+    def is_gone(master):
+        return not master["connected"] or master["state"] == "failed"
+    eventually(lambda: any(is_gone(shard["members"][0]) for shard in report(node)["shards"]), "a lost master")
+    assert "All shards serve." in run("cluster", "recover", "--yes", "--cluster", node.address)
+
+
 def move(source, target):
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
@@ -32,6 +40,7 @@ def test_a_replay_leaves_out_what_a_slot_move_wrote(start, way):
     write(source, "old", 1000, "x" * 100)
     victim, owner, own = (target, source, "{c}own") if way == "cancelled" else (source, target, "{f}own")
     successor = replica_of(cluster, victim)
+    eventually(lambda: successor.call("DBSIZE") == victim.call("DBSIZE"), "the replica to have all keys")
     successor.signal(signal.SIGSTOP)
     victim.call("CLIENT", "KILL", "TYPE", "replica")
     eventually(lambda: faults.in_sync_replicas(victim) == 0, "the replica to leave the set")
@@ -46,7 +55,7 @@ def test_a_replay_leaves_out_what_a_slot_move_wrote(start, way):
     victim.call("SET", own, "y")
     victim.kill()
     successor.signal(signal.SIGCONT)
-    run("cluster", "recover", "--yes", "--cluster", owner.address)
+    recover(owner)
     victim.start()
     (file,) = eventually(lambda: rollback_files(victim), "a rollback file")
     write(owner, "old", 1000, "newer")
@@ -64,7 +73,7 @@ def test_a_move_key_by_key_ends_with_a_lost_shard(start, lost):
     victim, survivor = (source, target) if lost == "source" else (target, source)
     wipe(victim)
     victim.start()
-    run("cluster", "recover", "--yes", "--cluster", survivor.address)
+    recover(survivor)
     eventually(lambda: count(survivor, "old") == 50, "the remaining keys")
     run("cluster", "reshard", "--to", third.address, "--ranges", SLOT, "--cluster", third.address)
     assert count(third, "old") == 50
@@ -92,7 +101,7 @@ def test_a_replica_with_priority_0_keeps_no_shard_down(start, returns):
     if returns:
         master.start()
     else:
-        run("cluster", "recover", "--yes", "--cluster", replica.address)
+        recover(replica)
     serving = master if returns else replica
     eventually(lambda: serving.call("SET", "probe", 1), "a master")
     assert count(serving, "old") == 100
@@ -131,7 +140,7 @@ def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):
     master.start()
     eventually(lambda: members(other)[master.address]["incarnation"] != before, "the new run to register")
     master.kill()
-    assert "All shards serve." in run("cluster", "recover", "--yes", "--cluster", other.address)
+    recover(other)
 
 
 @pytest.mark.parametrize("superseded_by", ["failover", "retry"])

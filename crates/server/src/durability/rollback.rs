@@ -34,7 +34,7 @@ struct MoveFilter {
     node: Arc<Node>,
     /// The slots that the shard owned or imported when its epoch ended. Their owner has all writes to the others.
     own: SlotRanges,
-    /// Those that were leaving. A removal there may only mean that the key has moved.
+    /// Those that were leaving, or have left since. A removal there may only mean that the key has moved.
     leaving: SlotRanges,
 }
 
@@ -46,7 +46,12 @@ impl MoveFilter {
         let topology = node.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
         if let Some(shard) = history.and_then(|(id, _)| topology.shards.get(&id)) {
             own.clone_from(&shard.slots);
-            for (slot, open) in topology.moves.open_at(shard.id) {
+            // The stored topology may be from just before a move began.
+            leaving.clone_from(&shard.slots);
+            current.shards.get(&shard.id).into_iter().for_each(|now| leaving.remove(&now.slots));
+            for (slot, open) in
+                topology.moves.open_at(shard.id).chain(current.moves.open_at(shard.id))
+            {
                 match open {
                     OpenSlot::Importing(_) => own.insert(slot),
                     OpenSlot::Migrating(_) => leaving.insert(slot),

@@ -151,7 +151,11 @@ fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
         let down_after = survey.status.as_ref().map_or(0, |status| status.timing.down_after_ms);
         let grace = (GRACE + Duration::from_millis(down_after)).min(GRACE_MAX);
         let grace = if plan.in_flux { grace * IN_FLUX_FACTOR } else { grace };
-        if plan.is_empty() || survey.is_ahead() || begun.elapsed() > grace {
+        // The shard of a master that has only just ended still counts as serving.
+        let mut shards = survey.status.iter().flat_map(|status| &status.shards);
+        let is_settled =
+            shards.all(|shard| shard.members.first().is_none_or(|master| master.is_live()));
+        if (plan.is_empty() && is_settled) || survey.is_ahead() || begun.elapsed() > grace {
             return Ok((plan, contact.clone()));
         }
         thread::sleep(POLL);
