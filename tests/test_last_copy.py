@@ -126,8 +126,13 @@ def test_the_doctor_names_the_master_that_a_restarted_replica_waits_for(start):
     master.kill()
     replica.start()
     eventually(lambda: members(replica), "the sentinels' status")
-    output = run_binary("cluster", "doctor", "--cluster", replica.address)[1]
-    assert f"{master.address} cannot be reached" in output and " :0" not in output
+
+    def names_it():
+        output = run_binary("cluster", "doctor", "--cluster", replica.address)[1]
+        return f"{master.address} cannot be reached" in output and " :0" not in output
+
+    # The replica drops connections when it learns its role.
+    eventually(names_it, "the doctor's report")
 
 
 def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):
