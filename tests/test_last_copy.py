@@ -119,20 +119,15 @@ def test_a_restarted_shard_does_not_wait_for_a_folder_that_is_gone(start, emptie
     eventually(lambda: [count(node, "old") for node in nodes] == [100, 100], "both copies")
 
 
-def test_the_doctor_names_the_master_that_a_restarted_replica_waits_for(start):
+def test_the_doctor_lists_no_empty_address_while_a_restarted_replica_has_no_master(start):
     group = start(plain=1)
     master, replica = pair(group)
     replica.kill()
     master.kill()
     replica.start()
     eventually(lambda: members(replica), "the sentinels' status")
-
-    def names_it():
-        output = run_binary("cluster", "doctor", "--cluster", replica.address)[1]
-        return f"{master.address} cannot be reached" in output and " :0" not in output
-
-    # The replica drops connections when it learns its role.
-    eventually(names_it, "the doctor's report")
+    status, output, _ = run_binary("cluster", "doctor", "--cluster", replica.address)
+    assert status == 1 and "a master does not answer" in output and " :0" not in output, output
 
 
 def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):
