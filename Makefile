@@ -7,7 +7,7 @@ ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
-.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart test-upgrade bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-search-start bench-watching torture fuzz
+.PHONY: up down status test tests-only test-rules monitoring ship package test-packages test-chart test-upgrade bench bench-memory conformance growth drill drill-history far failover soak fmt fix docs tidy clean help bench-cores bench-hits bench-stalls bench-storm bench-snapshots bench-replication bench-moves bench-guards bench-scale bench-expiry bench-latency bench-stack bench-search bench-search-start bench-watching torture fuzz asan asan-build test-clients
 
 help:
 	@echo "make up        build, start 3 sentinels and 6 data nodes, form a cluster"
@@ -41,6 +41,8 @@ help:
 	@echo "make bench-storm   what 10,000 new connections at once do to them"
 	@echo "make conformance  a million random commands to us and to Redis and Valkey: the same replies"
 	@echo "make torture   30 minutes of random commands: live data, replicas and dumps agree; MINUTES=n SEED=n"
+	@echo "make asan      every command in every context and every value by every route, under the address sanitizer"
+	@echo "make test-clients  redis-py's own suite against a master with a replica and an AOF"
 	@echo "make fuzz      10 minutes of libFuzzer on each target of fuzz/; MINUTES=n T=target"
 	@echo "make drill     docker-compose.yml's services stopped, killed and cut off (needs root)"
 	@echo "make drill-history  ten drills, and whether the sentinels' history agrees with each to 50 ms"
@@ -108,6 +110,10 @@ test-chart: $(SLOTWARD)-built
 test-upgrade: $(SLOTWARD)-built
 	@scripts/install.sh test
 	OLD=$(abspath $(OLD)) .venv/bin/python -m pytest tests/rolling_upgrade.py -s --no-header
+
+test-clients: $(SLOTWARD)-built
+	@scripts/install.sh test clients
+	unshare -rn sh -c 'ip link set lo up && .venv/bin/python -m pytest tests/client_suite.py -s --no-header'
 
 bench-memory: $(SLOTWARD)-built
 	@scripts/install.sh test
@@ -180,6 +186,17 @@ fuzz:
 	for target in $(or $(T),$(FUZZ_TARGETS)); do \
 		cargo fuzz run $$target -- -max_total_time=$$(($(or $(MINUTES),10) * 60)) -detect_leaks=0 -timeout=10 -rss_limit_mb=2048 -len_control=0 -max_len=4096 || exit 1; \
 	done
+
+# With --target, build scripts and macros are not instrumented.
+HOST_TRIPLE = $(shell rustc --print host-tuple)
+asan-build:
+	@scripts/install.sh build
+	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo build --locked --profile asan --target $(HOST_TRIPLE) -p slotward --features asan
+
+asan: asan-build
+	@scripts/install.sh test
+	ASAN_OPTIONS=detect_leaks=0 BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
+		.venv/bin/python -m pytest --timeout 3600 tests/test_contexts.py tests/test_routes.py
 
 failover: $(SLOTWARD)-built
 	@$(SLOTWARD) cluster up

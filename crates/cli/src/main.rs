@@ -31,6 +31,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 /// `INFO memory` reads its statistics; its size classes fit our entries (docs/architecture.md).
+#[cfg(not(feature = "asan"))]
 #[global_allocator]
 static ALLOCATOR: slotward_server::Allocator = slotward_server::Allocator;
 

@@ -252,11 +252,13 @@ impl<'a> EntryView<'a> {
     /// The entry is lent exclusively, and its allocation is the one for a value of this length.
     #[inline]
     unsafe fn set_inline_len(self, len: usize) {
-        // SAFETY (twice): the shape has the length there, aligned.
-        if self.is_compact() {
-            unsafe { self.at::<u8>(5).write(len as u8) };
-        } else {
-            unsafe { self.at::<u16>(6).write(len as u16) };
+        // SAFETY: the shape has the length there, aligned.
+        unsafe {
+            if self.is_compact() {
+                self.at::<u8>(5).write(len as u8);
+            } else {
+                self.at::<u16>(6).write(len as u16);
+            }
         }
     }
 
@@ -340,27 +342,29 @@ impl<'a> EntryView<'a> {
     #[inline]
     pub(crate) fn value(self) -> ValueRef<'a> {
         let offset = payload_offset(self.shape());
-        // SAFETY (all below): the shape says what lies there, aligned and initialised; it lives for
+        // SAFETY: the shape says what lies there, aligned and initialised; it lives for
         // 'a and whoever lends the entry keeps it from being changed.
-        match self.kind_code() {
-            INT => ValueRef::String(Str::Int(unsafe { *self.at(offset) })),
-            INLINE => ValueRef::String(Str::Bytes(unsafe {
-                let begin = self.at(self.key_offset() + self.key_len());
-                std::slice::from_raw_parts(begin, self.inline_len())
-            })),
-            BUFFER => ValueRef::String(Str::Bytes(unsafe { &*self.at::<Vec<u8>>(offset) })),
-            LIST => ValueRef::List(unsafe { &*self.at::<List>(offset) }),
-            HASH => ValueRef::Hash(unsafe { &*self.at::<Hash>(offset) }),
-            SET => ValueRef::Set(unsafe { &*self.at::<Set>(offset) }),
-            ZSET => ValueRef::ZSet(unsafe { &*self.at::<SortedSet>(offset) }),
-            STREAM => ValueRef::Stream(unsafe { &*self.at::<Box<Stream>>(offset) }),
-            ARRAY => ValueRef::Array(unsafe { &*self.at::<Array>(offset) }),
-            VECTOR_SET => ValueRef::VectorSet(unsafe { &*self.at::<Box<VectorSet>>(offset) }),
-            SKETCH => ValueRef::Sketch(unsafe { &*self.at::<Box<Sketch>>(offset) }),
-            JSON => ValueRef::Json(unsafe { &*self.at::<Document>(offset) }),
-            SERIES => ValueRef::Series(unsafe { &*self.at::<Box<Series>>(offset) }),
-            SUGGESTIONS => ValueRef::Suggestions(unsafe { &*self.at::<Box<Suggestions>>(offset) }),
-            code => unreachable!("an entry of kind {code}"),
+        unsafe {
+            match self.kind_code() {
+                INT => ValueRef::String(Str::Int(*self.at(offset))),
+                INLINE => ValueRef::String(Str::Bytes({
+                    let begin = self.at(self.key_offset() + self.key_len());
+                    std::slice::from_raw_parts(begin, self.inline_len())
+                })),
+                BUFFER => ValueRef::String(Str::Bytes(&*self.at::<Vec<u8>>(offset))),
+                LIST => ValueRef::List(&*self.at::<List>(offset)),
+                HASH => ValueRef::Hash(&*self.at::<Hash>(offset)),
+                SET => ValueRef::Set(&*self.at::<Set>(offset)),
+                ZSET => ValueRef::ZSet(&*self.at::<SortedSet>(offset)),
+                STREAM => ValueRef::Stream(&*self.at::<Box<Stream>>(offset)),
+                ARRAY => ValueRef::Array(&*self.at::<Array>(offset)),
+                VECTOR_SET => ValueRef::VectorSet(&*self.at::<Box<VectorSet>>(offset)),
+                SKETCH => ValueRef::Sketch(&*self.at::<Box<Sketch>>(offset)),
+                JSON => ValueRef::Json(&*self.at::<Document>(offset)),
+                SERIES => ValueRef::Series(&*self.at::<Box<Series>>(offset)),
+                SUGGESTIONS => ValueRef::Suggestions(&*self.at::<Box<Suggestions>>(offset)),
+                code => unreachable!("an entry of kind {code}"),
+            }
         }
     }
 
@@ -506,30 +510,30 @@ impl Entry {
             }
         };
         let is_inline = view.kind_code() == INLINE;
-        // SAFETY (all below): this shape has room for the payload there, aligned.
-        match payload {
-            Payload::Int(value) | Payload::IntText(value) => unsafe {
-                view.at::<i64>(offset).write(value);
-            },
-            Payload::Bytes(bytes) if is_inline => inline(bytes),
-            Payload::Buffer(bytes) | Payload::Edited(bytes) if is_inline => inline(&bytes),
-            Payload::Bytes(bytes) => unsafe { view.at::<Vec<u8>>(offset).write(bytes.to_vec()) },
-            Payload::Buffer(bytes) | Payload::Edited(bytes) => unsafe {
-                view.at::<Vec<u8>>(offset).write(bytes);
-            },
-            Payload::List(list) => unsafe { view.at::<List>(offset).write(list) },
-            Payload::Hash(hash) => unsafe { view.at::<Hash>(offset).write(hash) },
-            Payload::Set(set) => unsafe { view.at::<Set>(offset).write(set) },
-            Payload::ZSet(zset) => unsafe { view.at::<SortedSet>(offset).write(zset) },
-            Payload::Stream(stream) => unsafe { view.at::<Box<Stream>>(offset).write(stream) },
-            Payload::Array(array) => unsafe { view.at::<Array>(offset).write(array) },
-            Payload::VectorSet(set) => unsafe { view.at::<Box<VectorSet>>(offset).write(set) },
-            Payload::Sketch(sketch) => unsafe { view.at::<Box<Sketch>>(offset).write(sketch) },
-            Payload::Json(document) => unsafe { view.at::<Document>(offset).write(document) },
-            Payload::Series(series) => unsafe { view.at::<Box<Series>>(offset).write(series) },
-            Payload::Suggestions(texts) => unsafe {
-                view.at::<Box<Suggestions>>(offset).write(texts)
-            },
+        // SAFETY: this shape has room for the payload there, aligned.
+        unsafe {
+            match payload {
+                Payload::Int(value) | Payload::IntText(value) => {
+                    view.at::<i64>(offset).write(value);
+                }
+                Payload::Bytes(bytes) if is_inline => inline(bytes),
+                Payload::Buffer(bytes) | Payload::Edited(bytes) if is_inline => inline(&bytes),
+                Payload::Bytes(bytes) => view.at::<Vec<u8>>(offset).write(bytes.to_vec()),
+                Payload::Buffer(bytes) | Payload::Edited(bytes) => {
+                    view.at::<Vec<u8>>(offset).write(bytes);
+                }
+                Payload::List(list) => view.at::<List>(offset).write(list),
+                Payload::Hash(hash) => view.at::<Hash>(offset).write(hash),
+                Payload::Set(set) => view.at::<Set>(offset).write(set),
+                Payload::ZSet(zset) => view.at::<SortedSet>(offset).write(zset),
+                Payload::Stream(stream) => view.at::<Box<Stream>>(offset).write(stream),
+                Payload::Array(array) => view.at::<Array>(offset).write(array),
+                Payload::VectorSet(set) => view.at::<Box<VectorSet>>(offset).write(set),
+                Payload::Sketch(sketch) => view.at::<Box<Sketch>>(offset).write(sketch),
+                Payload::Json(document) => view.at::<Document>(offset).write(document),
+                Payload::Series(series) => view.at::<Box<Series>>(offset).write(series),
+                Payload::Suggestions(texts) => view.at::<Box<Suggestions>>(offset).write(texts),
+            }
         }
     }
 
@@ -540,27 +544,27 @@ impl Entry {
     unsafe fn read_payload(&self) -> Payload<'_> {
         let view = self.view();
         let offset = payload_offset(view.shape());
-        // SAFETY (all below): the shape says what lies there; the caller takes care of the rest.
-        match view.kind_code() {
-            BUFFER => Payload::Buffer(unsafe { view.at::<Vec<u8>>(offset).read() }),
-            LIST => Payload::List(unsafe { view.at::<List>(offset).read() }),
-            HASH => Payload::Hash(unsafe { view.at::<Hash>(offset).read() }),
-            SET => Payload::Set(unsafe { view.at::<Set>(offset).read() }),
-            ZSET => Payload::ZSet(unsafe { view.at::<SortedSet>(offset).read() }),
-            STREAM => Payload::Stream(unsafe { view.at::<Box<Stream>>(offset).read() }),
-            ARRAY => Payload::Array(unsafe { view.at::<Array>(offset).read() }),
-            VECTOR_SET => Payload::VectorSet(unsafe { view.at::<Box<VectorSet>>(offset).read() }),
-            SKETCH => Payload::Sketch(unsafe { view.at::<Box<Sketch>>(offset).read() }),
-            JSON => Payload::Json(unsafe { view.at::<Document>(offset).read() }),
-            SERIES => Payload::Series(unsafe { view.at::<Box<Series>>(offset).read() }),
-            SUGGESTIONS => {
-                Payload::Suggestions(unsafe { view.at::<Box<Suggestions>>(offset).read() })
+        // SAFETY: the shape says what lies there; the caller takes care of the rest.
+        unsafe {
+            match view.kind_code() {
+                BUFFER => Payload::Buffer(view.at::<Vec<u8>>(offset).read()),
+                LIST => Payload::List(view.at::<List>(offset).read()),
+                HASH => Payload::Hash(view.at::<Hash>(offset).read()),
+                SET => Payload::Set(view.at::<Set>(offset).read()),
+                ZSET => Payload::ZSet(view.at::<SortedSet>(offset).read()),
+                STREAM => Payload::Stream(view.at::<Box<Stream>>(offset).read()),
+                ARRAY => Payload::Array(view.at::<Array>(offset).read()),
+                VECTOR_SET => Payload::VectorSet(view.at::<Box<VectorSet>>(offset).read()),
+                SKETCH => Payload::Sketch(view.at::<Box<Sketch>>(offset).read()),
+                JSON => Payload::Json(view.at::<Document>(offset).read()),
+                SERIES => Payload::Series(view.at::<Box<Series>>(offset).read()),
+                SUGGESTIONS => Payload::Suggestions(view.at::<Box<Suggestions>>(offset).read()),
+                _ => match view.value() {
+                    ValueRef::String(Str::Int(value)) => Payload::Int(value),
+                    ValueRef::String(Str::Bytes(bytes)) => Payload::Bytes(bytes),
+                    _ => unreachable!("collections are handled above"),
+                },
             }
-            _ => match view.value() {
-                ValueRef::String(Str::Int(value)) => Payload::Int(value),
-                ValueRef::String(Str::Bytes(bytes)) => Payload::Bytes(bytes),
-                _ => unreachable!("collections are handled above"),
-            },
         }
     }
 
@@ -720,8 +724,8 @@ impl Entry {
     /// The string's own buffer, if it has one, to edit in place.
     pub(crate) fn buffer_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.view();
-        // SAFETY: this shape has a buffer there; `&mut self` makes this the only use.
         (view.kind_code() == BUFFER)
+            // SAFETY: this shape has a buffer there; `&mut self` makes this the only use.
             .then(|| unsafe { &mut *view.at::<Vec<u8>>(payload_offset(view.shape())) })
     }
 }

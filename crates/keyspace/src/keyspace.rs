@@ -214,14 +214,15 @@ impl Keyspace {
     #[allow(unsafe_code)]
     pub fn prefetch_due(&self, held: &[SlotGuard<'_>]) {
         assert!(held.iter().all(|guard| guard.is_of(self)), "slots of another keyspace");
-        // SAFETY (twice): the slots are held, and the references end before this function does.
         let index = |guard: &SlotGuard<'_>| -> Option<&ExpiryIndex> {
             let ends = self.slots.ends(DbIndex(0), guard.slot())?;
+            // SAFETY: the slot is locked, and the reference ends before this function does.
             unsafe { &*ends }.as_deref()
         };
         let table = |guard: &SlotGuard<'_>| -> Option<(&Table<Entry>, u64)> {
             let first = index(guard)?.first()?;
             let table = self.slots.table(DbIndex(0), guard.slot())?;
+            // SAFETY: the slot is locked, and the reference ends before this function does.
             Some((unsafe { &*table }, first.hash()))
         };
         held.iter().filter_map(index).for_each(ExpiryIndex::prefetch);

@@ -79,18 +79,20 @@ mod tests {
             to: prop::sample::Index,
         ) {
             let mut block = Block::new(0);
-            // SAFETY (of all calls): nobody shares the block.
+            // SAFETY: the block is not shared.
             unsafe { block.store(0, &[0xff; 40 * 40]) };
             block.reuse(1000);
             let whole = pieces.concat();
             let mut at = 0;
             for piece in &pieces {
+                // SAFETY: the block is not shared.
                 unsafe { block.store(at, piece) };
                 at += piece.len();
             }
             let (a, b) = (from.index(whole.len() + 1), to.index(whole.len() + 1));
             let (from, to) = (a.min(b), a.max(b));
             let mut out = b"before".to_vec();
+            // SAFETY: the block is not shared.
             unsafe { block.copy_to(from, to, &mut out) };
             prop_assert_eq!(&out[..6], b"before");
             prop_assert_eq!(&out[6..], &whole[from..to]);

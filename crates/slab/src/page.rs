@@ -95,10 +95,12 @@ impl Page {
     /// # Safety
     /// As for [`Page::locked`], and the piece was taken from this page and is not used any more.
     pub(crate) unsafe fn put_back(self, piece: NonNull<u8>) {
-        // SAFETY (twice): as the caller promises.
-        let locked = unsafe { self.locked() };
-        unsafe { locked.free.push(piece) };
-        locked.used -= 1;
+        // SAFETY: as the caller promises.
+        unsafe {
+            let locked = self.locked();
+            locked.free.push(piece);
+            locked.used -= 1;
+        }
     }
 
     /// # Safety

@@ -31,10 +31,12 @@ impl Filled {
 
 impl Drop for Filled {
     fn drop(&mut self) {
-        // SAFETY (twice): the piece is ours until it is freed.
-        let bytes = unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.1.bytes()) };
-        assert!(bytes.iter().all(|byte| *byte == self.2), "somebody else has written here");
-        unsafe { free(self.0, self.1) };
+        // SAFETY: the piece is ours until it is freed.
+        unsafe {
+            let bytes = std::slice::from_raw_parts(self.0.as_ptr(), self.1.bytes());
+            assert!(bytes.iter().all(|byte| *byte == self.2), "somebody else has written here");
+            free(self.0, self.1);
+        }
     }
 }
 

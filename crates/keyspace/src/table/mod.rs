@@ -127,10 +127,12 @@ impl<E: Thin> Table<E> {
     /// The entry with this key.
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<E::View<'_>> {
-        // SAFETY (twice): entries in the table are live; the view borrows the table.
-        let is_meant = |raw| is_same(unsafe { E::key(raw) }, key);
-        let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_meant)?;
-        Some(unsafe { E::view(raw) })
+        // SAFETY: entries in the table are live; the view borrows the table.
+        unsafe {
+            let is_meant = |raw| is_same(E::key(raw), key);
+            let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_meant)?;
+            Some(E::view(raw))
+        }
     }
 
     /// The place of the entry with this key, to change or remove it.

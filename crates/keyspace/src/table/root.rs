@@ -94,27 +94,29 @@ impl Root {
     /// There are `homes` homes; from now on there is one more.
     pub(super) unsafe fn push(&mut self, homes: u32) {
         assert!(homes < HOMES_MAX, "a table of {homes} groups does not grow");
-        // SAFETY (all below): layouts follow from the number of homes, which the caller knows, and
+        // SAFETY: layouts follow from the number of homes, which the caller knows, and
         // pointers are replaced as soon as they are moved.
-        if homes == 0 {
-            self.0 = allocate(groups_layout(1));
-        } else if homes < SEGMENT {
-            let (old, new) = (array_capacity(homes), array_capacity(homes + 1));
-            self.0 = unsafe { resize(self.0, groups_layout(old), groups_layout(new)) };
-        } else if homes.is_multiple_of(SEGMENT) {
-            let segment = allocate(groups_layout(SEGMENT)).cast::<Group>();
-            let count = segments(homes);
-            let (old, new) = (directory_layout(count), directory_layout(count + 1));
-            if count == 1 {
-                let first = self.0.cast::<Group>();
-                self.0 = allocate(new);
-                unsafe { self.0.cast::<*mut Group>().write(first) };
-            } else {
-                self.0 = unsafe { resize(self.0, old, new) };
+        unsafe {
+            if homes == 0 {
+                self.0 = allocate(groups_layout(1));
+            } else if homes < SEGMENT {
+                let (old, new) = (array_capacity(homes), array_capacity(homes + 1));
+                self.0 = resize(self.0, groups_layout(old), groups_layout(new));
+            } else if homes.is_multiple_of(SEGMENT) {
+                let segment = allocate(groups_layout(SEGMENT)).cast::<Group>();
+                let count = segments(homes);
+                let (old, new) = (directory_layout(count), directory_layout(count + 1));
+                if count == 1 {
+                    let first = self.0.cast::<Group>();
+                    self.0 = allocate(new);
+                    self.0.cast::<*mut Group>().write(first);
+                } else {
+                    self.0 = resize(self.0, old, new);
+                }
+                self.0.cast::<*mut Group>().add(count as usize).write(segment);
             }
-            unsafe { self.0.cast::<*mut Group>().add(count as usize).write(segment) };
+            self.group(homes + 1, homes).write(Group::EMPTY);
         }
-        unsafe { self.group(homes + 1, homes).write(Group::EMPTY) };
     }
 
     /// Removes the last home.
@@ -124,25 +126,27 @@ impl Root {
     /// empty.
     pub(super) unsafe fn pop(&mut self, homes: u32) {
         let left = homes - 1;
-        // SAFETY (all below): as in `push`.
-        if left == 0 {
-            unsafe { dealloc(self.0, groups_layout(array_capacity(1))) };
-            self.0 = std::ptr::null_mut();
-        } else if left < SEGMENT {
-            let (old, new) = (array_capacity(homes), array_capacity(left));
-            self.0 = unsafe { resize(self.0, groups_layout(old), groups_layout(new)) };
-        } else if left.is_multiple_of(SEGMENT) {
-            let count = segments(homes);
-            let directory = self.0.cast::<*mut Group>();
-            let last = unsafe { *directory.add(count as usize - 1) };
-            unsafe { dealloc(last.cast(), groups_layout(SEGMENT)) };
-            let (old, new) = (directory_layout(count), directory_layout(count - 1));
-            if left == SEGMENT {
-                let first = unsafe { *directory };
-                unsafe { dealloc(self.0, old) };
-                self.0 = first.cast();
-            } else {
-                self.0 = unsafe { resize(self.0, old, new) };
+        // SAFETY: as in `push`.
+        unsafe {
+            if left == 0 {
+                dealloc(self.0, groups_layout(array_capacity(1)));
+                self.0 = std::ptr::null_mut();
+            } else if left < SEGMENT {
+                let (old, new) = (array_capacity(homes), array_capacity(left));
+                self.0 = resize(self.0, groups_layout(old), groups_layout(new));
+            } else if left.is_multiple_of(SEGMENT) {
+                let count = segments(homes);
+                let directory = self.0.cast::<*mut Group>();
+                let last = *directory.add(count as usize - 1);
+                dealloc(last.cast(), groups_layout(SEGMENT));
+                let (old, new) = (directory_layout(count), directory_layout(count - 1));
+                if left == SEGMENT {
+                    let first = *directory;
+                    dealloc(self.0, old);
+                    self.0 = first.cast();
+                } else {
+                    self.0 = resize(self.0, old, new);
+                }
             }
         }
     }
@@ -152,18 +156,20 @@ impl Root {
     /// # Safety
     /// There are `homes` homes; from now on there are none.
     pub(super) unsafe fn free(&mut self, homes: u32) {
-        // SAFETY (all below): as in `push`.
-        if homes > SEGMENT {
-            let count = segments(homes);
-            for index in 0..count as usize {
-                let segment = unsafe { *self.0.cast::<*mut Group>().add(index) };
-                unsafe { dealloc(segment.cast(), groups_layout(SEGMENT)) };
+        // SAFETY: as in `push`.
+        unsafe {
+            if homes > SEGMENT {
+                let count = segments(homes);
+                for index in 0..count as usize {
+                    let segment = *self.0.cast::<*mut Group>().add(index);
+                    dealloc(segment.cast(), groups_layout(SEGMENT));
+                }
+                dealloc(self.0, directory_layout(count));
+            } else if homes > 0 {
+                dealloc(self.0, groups_layout(array_capacity(homes)));
             }
-            unsafe { dealloc(self.0, directory_layout(count)) };
-        } else if homes > 0 {
-            unsafe { dealloc(self.0, groups_layout(array_capacity(homes))) };
+            self.0 = std::ptr::null_mut();
         }
-        self.0 = std::ptr::null_mut();
     }
 
     /// Bytes of all this.
@@ -190,17 +196,19 @@ mod tests {
                 assert_eq!(unsafe { (*root.group(homes, home)).stamp() }, home as u16);
             }
         };
-        // SAFETY (all below): the number of homes is counted exactly.
-        for homes in 0..top {
-            unsafe { root.push(homes) };
-            unsafe { (*root.group(homes + 1, homes)).set_stamp(homes as u16) };
-            check(&root, homes + 1);
+        // SAFETY: the number of homes is counted exactly.
+        unsafe {
+            for homes in 0..top {
+                root.push(homes);
+                (*root.group(homes + 1, homes)).set_stamp(homes as u16);
+                check(&root, homes + 1);
+            }
+            for homes in (2..=top).rev() {
+                root.pop(homes);
+                check(&root, homes - 1);
+            }
+            root.pop(1);
+            root.free(0);
         }
-        for homes in (2..=top).rev() {
-            unsafe { root.pop(homes) };
-            check(&root, homes - 1);
-        }
-        unsafe { root.pop(1) };
-        unsafe { root.free(0) };
     }
 }

@@ -92,8 +92,7 @@ pub(super) fn run<R: mlua::FromLuaMulti>(
     }
 }
 
-// SAFETY (of every call below): the state is alive while a `Stack` exists, because only the
-// functions above make one, for the length of a call; indexes and room are the callers' promise.
+// The state is live while a `Stack` exists: only the functions above make one, for the length of a call.
 impl<'a> Stack<'a> {
     fn raw(self) -> *mut lua_State {
         self.state.as_ptr()
@@ -101,36 +100,43 @@ impl<'a> Stack<'a> {
 
     /// How many values there are.
     pub(super) fn top(self) -> c_int {
+        // SAFETY: the state is live.
         unsafe { ffi::lua_gettop(self.raw()) }
     }
 
     /// Drops values from the top, or fills up with nil, until there are `count`.
     pub(super) fn set_top(self, count: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_settop(self.raw(), count) }
     }
 
     /// Drops `count` values.
     pub(super) fn pop(self, count: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_settop(self.raw(), -count - 1) }
     }
 
     /// Makes sure that `count` values more have room; false where Lua allows no more.
     pub(super) fn has_room(self, count: c_int) -> bool {
+        // SAFETY: the state is live.
         unsafe { ffi::lua_checkstack(self.raw(), count) != 0 }
     }
 
     /// Moves the top value to `index`, and those from there on up.
     pub(super) fn insert(self, index: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_insert(self.raw(), index) }
     }
 
     /// Moves the top value over the one at `index`.
     pub(super) fn replace(self, index: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_replace(self.raw(), index) }
     }
 
     /// Calls the function below the `arguments` on top; `results` values take their places.
     pub(super) fn call(self, arguments: c_int, results: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_call(self.raw(), arguments, results) }
     }
 
@@ -152,6 +158,7 @@ impl<'a> Stack<'a> {
 
     /// What the value at `index` is.
     pub(super) fn kind(self, index: c_int) -> Kind {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         match unsafe { ffi::lua_type(self.raw(), index) } {
             ffi::LUA_TNONE => Kind::None,
             ffi::LUA_TNIL => Kind::Nil,
@@ -167,6 +174,7 @@ impl<'a> Stack<'a> {
 
     /// Lua's word for what the value at `index` is.
     pub(super) fn type_name(self, index: c_int) -> &'static str {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         let name = unsafe {
             CStr::from_ptr(ffi::lua_typename(self.raw(), ffi::lua_type(self.raw(), index)))
         };
@@ -175,21 +183,25 @@ impl<'a> Stack<'a> {
 
     /// Whether the value is a number, or a string that reads as one.
     pub(super) fn is_number(self, index: c_int) -> bool {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_isnumber(self.raw(), index) != 0 }
     }
 
     /// The value as a number; 0 if it is none.
     pub(super) fn number(self, index: c_int) -> f64 {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_tonumber(self.raw(), index) }
     }
 
     /// Whether the value is neither nil nor false.
     pub(super) fn truth(self, index: c_int) -> bool {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_toboolean(self.raw(), index) != 0 }
     }
 
     /// Whether the value is the null pointer that stands for JSON's null.
     pub(super) fn is_null(self, index: c_int) -> bool {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_touserdata(self.raw(), index).is_null() }
     }
 
@@ -199,6 +211,7 @@ impl<'a> Stack<'a> {
     /// asked for their [`kind`](Self::kind) first.
     pub(super) fn bytes(self, index: c_int) -> &'a [u8] {
         let mut len = 0;
+        // SAFETY: the state is live, and the caller names only values on the stack.
         let start = unsafe { ffi::lua_tolstring(self.raw(), index, &mut len) };
         if start.is_null() {
             return &[];
@@ -209,86 +222,103 @@ impl<'a> Stack<'a> {
 
     /// Replaces the key on top by the next key and its value; false (and no key) after the last.
     pub(super) fn next(self, table: c_int) -> bool {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_next(self.raw(), table) != 0 }
     }
 
     /// Pushes an element of a table.
     pub(super) fn get_index(self, table: c_int, index: c_int) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_rawgeti_(self.raw(), table, index) }
     }
 
     /// Makes the value on top an element of a table.
     pub(super) fn set_index(self, table: c_int, index: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_rawseti_(self.raw(), table, index) }
     }
 
     /// Replaces the key on top by its value, with what metatables say.
     pub(super) fn get_with_metatable(self, table: c_int) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_gettable_(self.raw(), table) }
     }
 
     /// Sets the key below the top to the value on top. No key may be nil or NaN: an error.
     pub(super) fn set(self, table: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_rawset(self.raw(), table) }
     }
 
     /// Pushes the field `name`, with what metatables say.
     pub(super) fn get_field(self, table: c_int, name: &CStr) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_getfield_(self.raw(), table, name.as_ptr()) }
     }
 
     /// Makes the value on top the field `name`.
     pub(super) fn set_field(self, table: c_int, name: &CStr) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_setfield(self.raw(), table, name.as_ptr()) }
     }
 
     /// Pushes the metatable of a value, if it has one.
     pub(super) fn get_metatable(self, index: c_int) -> bool {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_getmetatable(self.raw(), index) != 0 }
     }
 
     /// Makes the table on top the metatable of a value.
     pub(super) fn set_metatable(self, index: c_int) {
+        // SAFETY: the state is live, and the caller names only values on the stack.
         unsafe { ffi::lua_setmetatable(self.raw(), index) };
     }
 
     /// Pushes nil.
     pub(super) fn push_nil(self) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushnil(self.raw()) }
     }
 
     /// Pushes what stands for JSON's null.
     pub(super) fn push_null(self) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushlightuserdata(self.raw(), ptr::null_mut()) }
     }
 
     /// Pushes a boolean.
     pub(super) fn push_boolean(self, value: bool) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushboolean(self.raw(), value.into()) }
     }
 
     /// Pushes a number.
     pub(super) fn push_number(self, value: f64) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushnumber(self.raw(), value) }
     }
 
     /// Pushes a string.
     pub(super) fn push_bytes(self, value: &[u8]) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushlstring_(self.raw(), value.as_ptr().cast(), value.len()) }
     }
 
     /// Pushes an empty table.
     pub(super) fn push_table(self) {
+        // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_createtable(self.raw(), 0, 0) }
     }
 
     /// Pushes the value at `index` once more.
     pub(super) fn push_copy(self, index: c_int) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_pushvalue(self.raw(), index) }
     }
 
     /// Pushes a function that keeps the `count` values on top.
     pub(super) fn push_function(self, function: lua_CFunction, count: c_int) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_pushcclosure(self.raw(), function, count) }
     }
 
@@ -301,6 +331,7 @@ impl<'a> Stack<'a> {
 
     /// Pushes the value number `count` of those that were pushed with the function at `index`.
     pub(super) fn push_kept_by(self, index: c_int, count: c_int) {
+        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
         unsafe { ffi::lua_getupvalue(self.raw(), index, count) };
     }
 
@@ -318,17 +349,20 @@ impl<'a> Stack<'a> {
 
     /// An argument that has to be a number.
     pub(super) fn check_number(self, argument: c_int) -> f64 {
+        // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_checknumber(self.raw(), argument) }
     }
 
     /// An argument that has to be a number; its fraction is cut off.
     pub(super) fn check_integer(self, argument: c_int) -> i64 {
+        // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_checkinteger(self.raw(), argument) as i64 }
     }
 
     /// An argument that has to be a number unless it is absent or nil.
     pub(super) fn optional_integer(self, argument: c_int, default: i64) -> i64 {
         let default = default as ffi::lua_Integer;
+        // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_optinteger(self.raw(), argument, default) as i64 }
     }
 
@@ -354,6 +388,7 @@ impl<'a> Stack<'a> {
         text.write(message);
         // Nobody looks at the other values again, and they may have taken all the room.
         self.set_top(0);
+        // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe {
             ffi::luaL_where(self.raw(), 1);
             self.push_bytes(text.bytes());
@@ -366,12 +401,14 @@ impl<'a> Stack<'a> {
     pub(super) fn raise_argument(self, argument: c_int, message: fmt::Arguments<'_>) -> ! {
         let mut text = Text::new();
         text.write(message);
+        // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe { ffi::luaL_argerror(self.raw(), argument, text.c_str()) };
         unreachable!("luaL_argerror does not return");
     }
 
     /// Raises the error about a letter that a format has no meaning for, whatever byte it is.
     pub(super) fn raise_option(self, letter: u8) -> ! {
+        // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe {
             let format = c"invalid format option '%c'".as_ptr();
             let message = ffi::lua_pushfstring(self.raw(), format, c_int::from(letter));
@@ -382,6 +419,7 @@ impl<'a> Stack<'a> {
 
     /// Raises Lua's error about an argument of the wrong type.
     pub(super) fn raise_type(self, argument: c_int, wanted: &CStr) -> ! {
+        // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe { ffi::luaL_typerror(self.raw(), argument, wanted.as_ptr()) };
         unreachable!("luaL_typerror does not return");
     }

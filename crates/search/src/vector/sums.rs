@@ -126,11 +126,17 @@ pub(super) mod f16c {
     #[target_feature(enable = "avx2,f16c")]
     fn wide_sum(a: &[Half], b: &[Half], step: impl Fn(f32, f32) -> f32) -> f32 {
         let read = |numbers: &[Half; LANES]| {
-            // SAFETY (twice): both types are equally large, and any bits are a value of either.
-            let [a, b, c, d] = unsafe { transmute::<[Half; LANES], [__m128i; 4]>(*numbers) };
-            let wide =
-                [_mm256_cvtph_ps(a), _mm256_cvtph_ps(b), _mm256_cvtph_ps(c), _mm256_cvtph_ps(d)];
-            unsafe { transmute::<[__m256; 4], [f32; LANES]>(wide) }
+            // SAFETY: both types are equally large, and any bits are a value of either.
+            unsafe {
+                let [a, b, c, d] = transmute::<[Half; LANES], [__m128i; 4]>(*numbers);
+                let wide = [
+                    _mm256_cvtph_ps(a),
+                    _mm256_cvtph_ps(b),
+                    _mm256_cvtph_ps(c),
+                    _mm256_cvtph_ps(d),
+                ];
+                transmute::<[__m256; 4], [f32; LANES]>(wide)
+            }
         };
         sum(a, b, read, step)
     }

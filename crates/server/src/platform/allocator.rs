@@ -39,10 +39,12 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(never)]
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY (twice): as the caller promises.
-        match Class::of(layout) {
-            Some(class) => unsafe { slotward_slab::free(NonNull::new_unchecked(memory), class) },
-            None => unsafe { Jemalloc.dealloc(memory, layout) },
+        // SAFETY: as the caller promises.
+        unsafe {
+            match Class::of(layout) {
+                Some(class) => slotward_slab::free(NonNull::new_unchecked(memory), class),
+                None => Jemalloc.dealloc(memory, layout),
+            }
         }
     }
 

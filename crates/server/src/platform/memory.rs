@@ -51,8 +51,9 @@ fn cached_bytes() -> Result<usize, tikv_jemalloc_ctl::Error> {
 /// Free pages that the system may take back when it needs them.
 #[allow(unsafe_code)]
 pub(crate) fn muzzy_bytes() -> u64 {
-    // SAFETY (twice): the names are nul-terminated controls whose values are a `size_t`.
+    // SAFETY: the name is a nul-terminated control whose value is a `size_t`.
     let pages: usize = unsafe { raw::read(b"stats.arenas.4096.pmuzzy\0") }.unwrap_or(0);
+    // SAFETY: the name is a nul-terminated control whose value is a `size_t`.
     let page_bytes: usize = unsafe { raw::read(b"arenas.page\0") }.unwrap_or(0);
     (pages * page_bytes) as u64
 }
@@ -108,11 +109,12 @@ pub(crate) fn purge_in_background(wanted: bool) {
 fn purge_soon() {
     const USUAL_MS: isize = 10_000;
     const SOON_MS: isize = 1000;
-    // SAFETY (twice): the names are nul-terminated controls whose values are a `ssize_t`.
+    // SAFETY: the name is a nul-terminated control whose value is a `ssize_t`.
     if unsafe { raw::read(b"opt.dirty_decay_ms\0") } != Ok(USUAL_MS) {
         return;
     }
     for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
+        // SAFETY: the name is a nul-terminated control whose value is a `ssize_t`.
         if let Err(error) = unsafe { raw::write(name, SOON_MS) } {
             tracing::debug!(%error, "the allocator keeps unused pages as long as usual");
         }
