@@ -127,7 +127,7 @@ def test_the_doctor_lists_no_empty_address_while_a_restarted_replica_has_no_mast
     replica.start()
     eventually(lambda: members(replica), "the sentinels' status")
     status, output, _ = run_binary("cluster", "doctor", "--cluster", replica.address)
-    assert status == 1 and "a master does not answer" in output and " :0" not in output, output
+    assert status == 1 and f"{master.address} cannot be reached" in output and " :0" not in output, output
 
 
 def test_a_shard_whose_master_restarted_and_never_served_can_be_given_up(start):

@@ -211,10 +211,16 @@ impl Access {
             Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
                 let mut group = of_group(&address, &info)?;
-                if field(&info, "master_port") == Some("0") {
-                    // It has started while its group has no master, and follows none.
+                // A node that starts while its group has no master follows none, or has no epoch yet.
+                let has_no_epoch = field(&info, "role") == Some("master")
+                    && field(&info, "slotward_repl_log_memory").is_some()
+                    && field(&info, "slotward_shard_epoch").is_none();
+                if has_no_epoch || field(&info, "master_port") == Some("0") {
                     let shard = &mut group.shards[0];
-                    shard.master = last_master(&mut client, &address).unwrap_or(address);
+                    shard.master = last_master(&mut client, &address).unwrap_or(address.clone());
+                    if has_no_epoch {
+                        shard.replicas.push(address);
+                    }
                     shard.replicas.retain(|replica| *replica != shard.master);
                 }
                 anyhow::Ok(group)
