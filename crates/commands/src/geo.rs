@@ -275,7 +275,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(search::geosearchstore),
         script: "> GEOADD {g} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEOSEARCHSTORE {g}near {g} FROMLONLAT 15 37 BYRADIUS 100 km\n1\n\
-            > ZRANGE {g}near 0 -1 WITHSCORES\n1) Catania\n2) 3479447370796909\n",
+            > ZRANGE {g}near 0 -1 WITHSCORES\n1) Catania\n2) 3479447370796909\n\
+            > GEOSEARCHSTORE {g}west {g} BYPOLYGON 4 13 38 13 39 14 39 14 38\n1\n",
         ..row("geosearchstore", Arity::AtLeast(8), WRITE_OOM)
     },
 ];

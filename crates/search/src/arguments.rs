@@ -14,11 +14,24 @@ pub(crate) const OUTSIDE: &str = "Value is outside acceptable bounds";
 #[derive(Debug, Clone)]
 pub(crate) struct Arguments<'a> {
     rest: &'a [&'a [u8]],
+    /// Whether a word before `AS name TYPE` is a field, even if an option has the same name.
+    prefers_fields: bool,
 }
 
 impl<'a> Arguments<'a> {
     pub(crate) fn new(arguments: &'a [&'a [u8]]) -> Arguments<'a> {
-        Arguments { rest: arguments }
+        Arguments { rest: arguments, prefers_fields: false }
+    }
+
+    pub(crate) fn preferring_fields(&self) -> Arguments<'a> {
+        Arguments { rest: self.rest, prefers_fields: true }
+    }
+
+    fn is_at_field(&self) -> bool {
+        let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        let kinds = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE"];
+        matches!(self.rest, [source, keyword, _, kind, ..]
+            if !is(source, "AS") && is(keyword, "AS") && kinds.iter().any(|name| is(kind, name)))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -41,7 +54,8 @@ impl<'a> Arguments<'a> {
 
     /// Whether this word comes next, in any case. If so, it is read.
     pub(crate) fn has(&mut self, word: &str) -> bool {
-        let found = self.peek().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
+        let found = self.peek().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
+            && !(self.prefers_fields && self.is_at_field());
         if found {
             self.next();
         }

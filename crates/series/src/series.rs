@@ -523,6 +523,12 @@ impl Series {
         }
         let mut series = Series::new(settings, labels);
         (series.newest, series.source, series.rules) = (newest, source, rules);
+        // The only chunk keeps its size while it is empty, also after `TS.ALTER … CHUNK_SIZE`.
+        if let [only] = &chunks[..]
+            && u32::try_from(only.size_bytes()).is_ok_and(is_chunk_size)
+        {
+            series.last = Chunk::new(settings.encoding, only.size_bytes() as u32);
+        }
         let mut chunks = chunks.into_iter().filter(|chunk| chunk.len() > 0).peekable();
         let mut before = None;
         while let Some(chunk) = chunks.next() {

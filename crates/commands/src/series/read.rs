@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::word("debug", "DEBUG").optional()],
         summary: "Tells size, settings, labels and compaction rules of a time series.",
         complexity: "O(1); with DEBUG O(N) with N chunks.",
-        script: "> TS.INFO absent\n(error) ERR TSDB: the key does not exist\n",
+        script: "> TS.CREATE t\nOK\n> TS.INFO absent\n(error) ERR TSDB: the key does not exist\n",
         ..series_command("ts.info", Arity::AtLeast(2), READ, info)
     },
     Command {

@@ -81,6 +81,10 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
         "ERR TSDB: the source key already has a source rule",
     )?;
     call.db.series(&dest).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    // A script may name such keys.
+    if call.settings.cluster_enabled && source.slot != dest.slot {
+        return Err(CmdError::text("CROSSSLOT Keys in request don't hash to the same slot"));
+    }
     let Ok(ties_of_dest) = ties::ties(call, &dest) else { return Ok(()) };
     refuse_if(
         ties_of_dest.source.is_some(),

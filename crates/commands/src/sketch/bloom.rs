@@ -314,7 +314,8 @@ fn add_several(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const ARITY: CmdError = CmdError::WrongArgCount("bf.insert");
     let defaults = Shape::by_settings(call);
-    let (mut error, mut creates, mut is_fixed) = (defaults.error, true, defaults.growth == 0);
+    let (mut error, mut creates, mut is_fixed) = (defaults.error, true, false);
+    let mut has_growth = defaults.growth > 0;
     let (mut capacity, mut growth) = (defaults.capacity as i64, i64::from(defaults.growth.max(1)));
     let mut index = 2;
     let first = loop {
@@ -335,6 +336,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
                     error = parse_double(value).ok_or(CmdError::text("Bad error rate"))?;
                 } else {
                     growth = parse_integer(value).ok_or(CmdError::text("Bad expansion"))?;
+                    has_growth = true;
                 }
             }
             _ => return Err(CmdError::text("Unknown argument received")),
@@ -349,7 +351,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     else {
         return Err(CmdError::text("Bad argument received"));
     };
-    let shape = Shape { error, capacity, growth: if is_fixed { 0 } else { growth } };
+    let shape = Shape { error, capacity, growth: if is_fixed || !has_growth { 0 } else { growth } };
     let outcomes = add_items(call, first, creates.then_some(shape))?;
     reply_outcomes(call, &outcomes);
     Ok(())

@@ -165,6 +165,11 @@ fn shape_by_settings(call: &Call<'_>) -> CuckooShape {
     call.settings.sketches.cuckoo
 }
 
+/// A replayed command was accepted under the settings of its master.
+fn capacity_min(call: &Call<'_>, shape: CuckooShape) -> u64 {
+    if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(shape.bucket_size) }
+}
+
 /// Puts a new filter at the key. Replicas are told its whole shape, since their settings may differ.
 fn create(call: &mut Call<'_>, filter: Cuckoo, shape: CuckooShape) {
     let key = call.key(1);
@@ -230,7 +235,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         shape.growth = growth as u16;
     }
     shape.capacity = u64::try_from(capacity).map_err(|_| TOO_SMALL)?;
-    if shape.capacity < 2 * u64::from(shape.bucket_size) {
+    if shape.capacity < capacity_min(call, shape) {
         return Err(TOO_SMALL);
     }
     let key = call.key(1);
@@ -344,7 +349,7 @@ fn insert_items(
             Some(b'c') => {
                 let capacity = call.argv.get(index).ok_or_else(arity)?;
                 let capacity = parse_integer(capacity).ok_or(CmdError::text("Bad capacity"))?;
-                let least = 2 * u64::from(shape.bucket_size);
+                let least = capacity_min(call, shape);
                 let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity >= least);
                 let too_small = CmdError::text("Capacity must be at least (BucketSize * 2)");
                 shape.capacity = capacity.ok_or(too_small)?;

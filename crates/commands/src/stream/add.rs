@@ -25,7 +25,8 @@ const BOTH_WAYS: CmdError = CmdError::text(
 #[derive(Default)]
 struct Options<'a> {
     trim: Option<Trim>,
-    /// Where the threshold stands among the arguments.
+    /// Where `MAXLEN` or `MINID` and its threshold stand among the arguments.
+    strategy_index: usize,
     threshold_index: usize,
     references: Option<References>,
     no_make: bool,
@@ -96,7 +97,7 @@ impl<'a> Options<'a> {
         };
         let approximate = approximate && at > index + 1;
         self.trim = Some(Trim { to, approximate, limit: 0 });
-        self.threshold_index = at;
+        (self.strategy_index, self.threshold_index) = (index, at);
         Ok(at)
     }
 
@@ -137,27 +138,43 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// What is propagated: the command with the id that was given, and an exact trim to what is left.
-    fn propagate(&self, call: &mut Call<'_>, id: Option<StreamId>, left: TrimTo) {
-        let is_approximate = self.trim.is_some_and(|trim| trim.approximate);
-        if id.is_none() && !is_approximate {
+    /// Returns how many entries were removed. If that depends on the stream's blocks, which a replica may have cut
+    /// differently, also returns an exact trim with the same effect.
+    fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimTo>) {
+        let Some(trim) = &self.trim else { return (0, None) };
+        match (self.references.unwrap_or_default(), trim.to) {
+            (References::Respect, TrimTo::Length(_)) if !trim.approximate => {
+                let (removed, last) = stream.trim_acknowledged(trim);
+                (removed, Some(last.next().map_or(TrimTo::Length(0), TrimTo::Id)))
+            }
+            (references, _) => {
+                let removed = stream.trim(trim, references);
+                (removed, trim.approximate.then(|| left_after(trim, stream.log())))
+            }
+        }
+    }
+
+    /// What is propagated: the command with the id that was given, and with the exact trim.
+    fn propagate(&self, call: &mut Call<'_>, id: Option<StreamId>, exact: Option<TrimTo>) {
+        if id.is_none() && exact.is_none() {
             return;
         }
         if !call.effects.is_heard() {
             return call.effects.propagate_nothing();
         }
         let id = id.map(id_text);
-        let threshold = match left {
-            TrimTo::Length(length) => length.to_string(),
-            TrimTo::Id(id) => id_text(id),
-        };
+        let exact = exact.map(|to| match to {
+            TrimTo::Length(length) => ("MAXLEN", length.to_string()),
+            TrimTo::Id(id) => ("MINID", id_text(id)),
+        });
         let argv = call.argv;
         let is_name = |index| self.named.as_ref().is_some_and(|named| named.is_part(index));
         let args = argv.iter().enumerate().filter(|(index, _)| !is_name(*index));
-        let args = args.map(|(index, arg)| match &id {
-            Some(id) if index == self.end => id.as_bytes(),
-            _ if is_approximate && index == self.threshold_index => threshold.as_bytes(),
-            _ if is_approximate && index + 1 == self.threshold_index => b"=",
+        let args = args.map(|(index, arg)| match (&id, &exact) {
+            (Some(id), _) if index == self.end => id.as_bytes(),
+            (_, Some((strategy, _))) if index == self.strategy_index => strategy.as_bytes(),
+            (_, Some((_, threshold))) if index == self.threshold_index => threshold.as_bytes(),
+            (_, Some(_)) if index + 1 == self.threshold_index => b"=",
             _ => arg,
         });
         call.effects.propagate(args);
@@ -211,13 +228,11 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         return Err(CmdError::text("ERR Elements are too large to be stored"));
     }
-    let trimmed =
-        options.trim.map(|trim| stream.trim(&trim, options.references.unwrap_or_default()));
-    let left = left_after(options.trim.as_ref(), stream.log());
+    let (trimmed, left) = options.apply_trim(stream);
     reply_id(call.reply, id);
     call.effects.changed(1);
     call.notify(EventClass::STREAM, "xadd", key.bytes);
-    if trimmed > Some(0) {
+    if trimmed > 0 {
         call.notify(EventClass::STREAM, "xtrim", key.bytes);
     }
     let is_given = matches!(new, NewId::Given(_));
@@ -247,10 +262,10 @@ fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError
 }
 
 /// How far an exact trim goes that leaves what is there.
-fn left_after(trim: Option<&Trim>, log: &slotward_keyspace::StreamLog) -> TrimTo {
-    match trim.map(|trim| trim.to) {
-        Some(TrimTo::Id(_)) if log.is_empty() => TrimTo::Id(StreamId::MAX),
-        Some(TrimTo::Id(_)) => TrimTo::Id(log.first_id()),
+fn left_after(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimTo {
+    match trim.to {
+        TrimTo::Id(_) if log.is_empty() => TrimTo::Id(StreamId::MAX),
+        TrimTo::Id(_) => TrimTo::Id(log.first_id()),
         _ => TrimTo::Length(log.len()),
     }
 }
@@ -262,9 +277,7 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let trim = options.trim.as_ref().expect("it was checked that there is a trim");
-    let trimmed = stream.trim(trim, options.references.unwrap_or_default());
-    let left = left_after(options.trim.as_ref(), stream.log());
+    let (trimmed, left) = options.apply_trim(stream);
     call.reply.integer(trimmed as i64);
     if trimmed == 0 {
         call.db.unchanged();

@@ -145,7 +145,12 @@ impl Claim {
                 index += 1;
             } else if has_more && call.is_word(index, "RETRYCOUNT") {
                 let text = "ERR Invalid RETRYCOUNT option argument for XCLAIM";
-                claim.deliveries = u64::try_from(number(index + 1, text)?).ok();
+                // Version 0.2 logged counts above `i64::MAX`.
+                let logged = str::from_utf8(call.arg(index + 1)).ok().and_then(|n| n.parse().ok());
+                claim.deliveries = match logged {
+                    Some(count) if call.db.policy() == ExpiryPolicy::Ignore => Some(count),
+                    _ => u64::try_from(number(index + 1, text)?).ok(),
+                };
                 index += 1;
             } else if has_more && call.is_word(index, "LASTID") {
                 claim.last_id = call.stream_id(index + 1)?;

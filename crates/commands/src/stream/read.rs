@@ -469,7 +469,7 @@ impl Delivery<'_, '_> {
                 Some(read)
                     if group.last_id >= log.first_id() && !log.has_gaps_from(group.last_id) =>
                 {
-                    Some(read + 1)
+                    Some(read.saturating_add(1).min(i64::MAX as u64))
                 }
                 _ => log.position_of(entry.id),
             };

@@ -186,9 +186,28 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
         for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
             item.with_bytes(|text| stored.insert(text, score, limits));
         }
+        if let Some([first, last]) = ranks_to_log(query.ends, set, &ranks) {
+            call.effects.propagate([
+                &b"ZRANGESTORE"[..],
+                target.bytes,
+                source.bytes,
+                &first,
+                &last,
+            ]);
+        }
     }
     store(call, &target, stored, "zrangestore");
     Ok(())
+}
+
+/// A lexical range over different scores depends on the encoding, which may differ on a replica. It is logged by rank.
+fn ranks_to_log(ends: Ends<'_>, set: &SortedSet, ranks: &Range<usize>) -> Option<[Vec<u8>; 2]> {
+    let score = |rank| set.iter_from(rank).next().map(|(_, score)| score);
+    if !matches!(ends, Ends::Texts(..)) || score(0) == score(set.len() - 1) {
+        return None;
+    }
+    let bounds = if ranks.is_empty() { [1, 0] } else { [ranks.start, ranks.end - 1] };
+    Some(bounds.map(|rank| rank.to_string().into_bytes()))
 }
 
 /// Puts a result in the place of what the key held, or removes the key if the result is empty;
@@ -235,6 +254,9 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<(), CmdErr
     if count > 0
         && let Some(set) = call.db.zset_mut(&key)?
     {
+        if let Some([first, last]) = ranks_to_log(ends, set, &ranks) {
+            call.effects.propagate([&b"ZREMRANGEBYRANK"[..], key.bytes, &first, &last]);
+        }
         set.remove_ranks(ranks);
         let emptied = set.is_empty();
         call.effects.changed(count as u64);

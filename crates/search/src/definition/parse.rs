@@ -27,7 +27,12 @@ impl Definition {
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Box::default());
         }
-        definition.add_fields(&mut arguments)?;
+        // `FT.ALTER` can add a field such as `weight`. In the stored definition it follows the options of another.
+        let mut again = arguments.preferring_fields();
+        if let Err(error) = definition.add_fields(&mut arguments) {
+            definition.fields.clear();
+            definition.add_fields(&mut again).map_err(|_| error)?;
+        }
         if let Some(filter) = &definition.filter {
             Filter::parse(filter, &definition)?;
         }

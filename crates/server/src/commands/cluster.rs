@@ -659,6 +659,7 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         needs_cluster(call)?;
         let change = parse_change(call)?;
+        check_not_held(call)?;
         let node = call.node.clone();
         if let ClusterChange::Meet { host, port, cport } = change {
             let answer = control::meet(&node, host, port, cport).await.map_err(text_error)?;
@@ -672,6 +673,16 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         call.reply.simple(&answer);
         Ok(())
     })
+}
+
+/// A transaction that holds slots cannot wait for the sentinels, and must not leave a change under way.
+pub(super) fn check_not_held(call: &NodeCall<'_>) -> CommandResult {
+    match call.held.is_some() && control::has_sentinels(call.node) {
+        true => Err(CmdError::text(
+            "ERR A transaction that changes the topology may contain only CLUSTER commands",
+        )),
+        false => Ok(()),
+    }
 }
 
 fn help(call: &mut NodeCall<'_>) -> CommandResult {

@@ -39,13 +39,15 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let node = call.node.clone();
     let _held = Held::new(&node).await;
+    let saved_at = save.then(|| node.replication.written());
     if save {
         saves::save(&node).await.map_err(|error| CmdError::Other(error.into()))?;
     }
     let failed = |error: String| {
         CmdError::Other(format!("ERR Error trying to load the RDB dump: {error}").into())
     };
-    let functions = read_back(&node, flush).await.map_err(|error| failed(error.to_string()))?;
+    let functions =
+        read_back(&node, flush, saved_at).await.map_err(|error| failed(error.to_string()))?;
     script::reload_functions(call.worker, &functions, (flush, merge)).map_err(failed)?;
     call.reply.ok();
     Ok(())
@@ -69,7 +71,11 @@ impl Drop for Held {
 }
 
 /// Loads the snapshot file; what it says of functions.
-async fn read_back(node: &Arc<Node>, flush: bool) -> anyhow::Result<Vec<Vec<u8>>> {
+async fn read_back(
+    node: &Arc<Node>,
+    flush: bool,
+    saved_at: Option<slotward_types::ReplOffset>,
+) -> anyhow::Result<Vec<Vec<u8>>> {
     let settings = node.live.load().settings.clone();
     let (folder, name) = saves::file_of(&settings)?;
     let file = folder.open(&name)?;
@@ -88,9 +94,16 @@ async fn read_back(node: &Arc<Node>, flush: bool) -> anyhow::Result<Vec<Vec<u8>>
     let old = node
         .barrier
         .run(|| {
+            // The pause does not hold back a master's stream.
+            if saved_at.is_some_and(|offset| offset != node.replication.written()) {
+                tracing::warn!(
+                    "DEBUG RELOAD keeps the data in memory: they have changed since the snapshot"
+                );
+                return None;
+            }
             let old = node.keyspace.replace(&fresh);
             node.tracking.flush();
-            old
+            Some(old)
         })
         .await;
     node.lazy_free.drop_later((old, fresh));

@@ -145,10 +145,14 @@ fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn time(call: &mut NodeCall<'_>) -> CommandResult {
-    let micros = match call.effects.is_scripted() {
-        true => *call.conn.script_micros.get_or_insert_with(clock::unix_micros),
-        false => clock::unix_micros(),
-    };
+    let mut micros = clock::unix_micros();
+    if call.effects.is_scripted() {
+        // As in Redis, the clock stands still until the script counts as busy.
+        let first = *call.conn.script_micros.get_or_insert(micros);
+        if micros.abs_diff(first) / 1000 <= call.live.settings.busy_reply_threshold {
+            micros = first;
+        }
+    }
     call.reply.array(2);
     call.reply.bulk((micros / 1_000_000).to_string().as_bytes());
     call.reply.bulk((micros % 1_000_000).to_string().as_bytes());

@@ -23,6 +23,7 @@ const MASTER_PAUSE: Duration = Duration::from_millis(5);
 /// `CLUSTER SETSLOT slot IMPORTING|MIGRATING|NODE id`, `… STABLE`
 pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
+        super::cluster::check_not_held(call)?;
         needs_cluster(call)?;
         let (node, slot) = (call.node.clone(), slot(call, 2)?);
         let client = Arc::clone(&call.conn.client);

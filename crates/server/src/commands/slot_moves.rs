@@ -58,6 +58,7 @@ async fn begin(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Resul
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE id [SLOTSRANGE … NODE id …]`
 pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
+        super::cluster::check_not_held(call)?;
         needs_cluster(call)?;
         let mut moves = Vec::new();
         let (mut at, end) = (2, call.argv.len());
@@ -96,6 +97,7 @@ async fn cancel(node: &Node, by: &Client, which: impl Fn(&Report) -> bool) -> us
 /// `CLUSTER CANCELSLOTMIGRATIONS`: those by which slots leave this node.
 pub(super) fn cancelslotmigrations<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
+        super::cluster::check_not_held(call)?;
         needs_cluster(call)?;
         cancel(call.node, &call.conn.client, |report| report.leaves).await;
         call.reply.ok();
@@ -161,6 +163,9 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
 /// `CLUSTER MIGRATION IMPORT start end [start end …]`, `… CANCEL|STATUS ID id`, `… ALL`
 pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
+        if !call.is_word(2, "status") {
+            super::cluster::check_not_held(call)?;
+        }
         needs_cluster(call)?;
         if call.is_word(2, "IMPORT") {
             return import(call).await;

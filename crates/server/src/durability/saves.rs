@@ -233,6 +233,11 @@ async fn finish(node: &Node, saving: Saving<u64>) -> Result<(), String> {
             tracing::info!(bytes, "DB saved on disk");
             Ok(())
         }
+        Err(error @ SaveError::Stopped) => {
+            node.saves.on_ended(Err(&error));
+            tracing::info!("the snapshot was cancelled");
+            Err("ERR The snapshot was cancelled by another command".to_owned())
+        }
         Err(error) => {
             node.saves.on_ended(Err(&error));
             tracing::error!(

@@ -207,6 +207,7 @@ impl Replication {
 pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool {
     let order = Order { host, port, members: None };
     let replication = &node.replication;
+    let _alone = replication.switching.lock().await;
     if replication.link.current().is_some_and(|current| *current == order) {
         return false;
     }
@@ -219,6 +220,7 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
 
 /// Makes a node without sentinels a master, if it is none.
 pub(super) async fn follow_nobody(node: &Node) {
+    let _alone = node.replication.switching.lock().await;
     if node.replication.is_following() {
         note_master(node, "");
         node.replication.end_following(node).await;

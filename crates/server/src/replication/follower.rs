@@ -373,9 +373,10 @@ impl Follower {
                 search.map(|()| old)
             })
             .await;
+        // The log continues the master's by now: a partial sync would hide that indexes are missing.
+        self.link().wants_everything.store(old.is_err(), Ordering::Relaxed);
         let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
         node.lazy_free.drop_later((old, loaded));
-        self.link().wants_everything.store(false, Ordering::Relaxed);
         replication.replicas.kick();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
         Ok(self.parser(offset, db))

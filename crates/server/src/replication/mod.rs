@@ -84,6 +84,8 @@ pub(crate) struct Replication {
     full_syncs: FullSyncs,
     link: MasterLink,
     handover: Handover,
+    /// Held while `REPLICAOF` changes role and link, which takes several steps.
+    switching: tokio::sync::Mutex<()>,
     /// What this node is in a shard that sentinels manage.
     us: Mutex<Option<Member>>,
     /// In a managed shard: which shard's history the data are, and the newest epoch in it.
@@ -146,6 +148,7 @@ impl Replication {
             full_syncs: FullSyncs::default(),
             link: MasterLink::default(),
             handover: Handover::default(),
+            switching: tokio::sync::Mutex::default(),
             us: Mutex::new(None),
             history: Mutex::new(None),
             ends: OnceLock::new(),
@@ -169,6 +172,10 @@ impl Replication {
         slot: Option<Slot>,
         commands: &[(DbIndex, Args<'_>)],
     ) -> ReplOffset {
+        if !self.wants_writes() {
+            // What clients change on a writable replica stays local: its log is its master's.
+            return self.offset();
+        }
         if let [(db, args)] = commands
             && let Some(bytes) = args.as_received()
         {

@@ -327,7 +327,7 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
         let (flags, next) = number(at)?;
         let (ms, next) = number(next)?;
         let (seq, next) = number(next)?;
-        let ms = first.ms.checked_add(u64::try_from(ms).map_err(|_| InvalidPack)?);
+        let ms = first.ms.checked_add(ms.cast_unsigned());
         let id = StreamId::new(ms.ok_or(InvalidPack)?, first.seq.wrapping_add(seq as u64));
         let (own, pieces_want, next) = if flags & SAME_FIELDS != 0 {
             (fields, fields.checked_add(3), next)

@@ -224,6 +224,8 @@ impl StreamGroup {
     /// When there is no such consumer.
     pub fn assign(&mut self, id: StreamId, name: &[u8], at: UnixMillis, deliveries: u64) {
         let number = *self.names.get(name).expect("the consumer is there");
+        // Replies and `XCLAIM … RETRYCOUNT` have signed integers.
+        let deliveries = deliveries.min(i64::MAX as u64);
         let new = Pending { owner: Owner::Consumer(number), delivered_at: at, deliveries };
         let old = self.put(id, new).and_then(|old| old.consumer());
         if old == Some(number) {

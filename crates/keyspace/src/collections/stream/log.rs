@@ -177,7 +177,7 @@ impl StreamLog {
 
     fn added(&mut self, id: StreamId) {
         self.length += 1;
-        self.entries_added += 1;
+        self.entries_added = self.entries_added.saturating_add(1).min(i64::MAX as u64);
         self.last_id = id;
         if self.length == 1 {
             self.first_id = id;

@@ -141,15 +141,20 @@ impl Stream {
                     true
                 }),
             ),
-            References::Respect => log.trim(
-                trim,
-                Some(&mut |id| {
-                    let refers =
-                        |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
-                    !groups.values().any(refers)
-                }),
-            ),
+            References::Respect => self.trim_acknowledged(trim).0,
         }
+    }
+
+    /// Trims entries that no group refers to. Returns their number and the id of the last one.
+    pub fn trim_acknowledged(&mut self, trim: &Trim) -> (u64, StreamId) {
+        let mut last = StreamId::MIN;
+        let mut may_go = |id| {
+            let refers = |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
+            let is_free = !self.groups.values().any(refers);
+            last = if is_free { id } else { last };
+            is_free
+        };
+        (self.log.trim(trim, Some(&mut may_go)), last)
     }
 
     /// How many entries the group has still to get, if that is known.

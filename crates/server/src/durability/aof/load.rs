@@ -354,6 +354,10 @@ async fn replay(
             let at = file.parser().offset();
             let unit = match file.parser().next_unit() {
                 Ok(unit) => unit,
+                // The file is intact, so none of it may be cut off.
+                Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
+                    bail!("The append only file {name} uses database {db}: raise `databases`")
+                }
                 Err(_) if damage.may_begin_at(at.0) => {
                     let finished = parallel.finish(|| ()).await;
                     finished

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, CommandId, Flags, Found, KeyShape};
-use slotward_keyspace::{Key, Locked};
+use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
 use slotward_resp::{Args, Reply};
 use slotward_script::{Called, Host, ScriptFlags, Spread, Tick};
 use slotward_types::Slot;
@@ -31,9 +31,6 @@ const HURRY: u64 = 100;
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
 const CROSS_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
-
-const NO_BLOCK_READ: &str = "ERR xread command is not allowed with BLOCK option from scripts";
-const NO_BLOCK_GROUP: &str = "ERR xreadgroup command is not allowed with BLOCK option from scripts";
 
 /// What a script waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -319,11 +316,8 @@ impl Caller<'_, '_> {
         argv: Args<'k>,
     ) -> Result<Option<Key<'k>>, Stop> {
         let node = self.context.node;
-        if let Some(known) = &self.session.only_keys {
-            let is_known = |key: &&[u8]| known.iter().any(|known| known == key);
-            if !self.context.keys_of(id, argv).iter().all(is_known) {
-                return Err(NOT_LOCAL.into());
-            }
+        if self.session.only_keys.is_some() {
+            self.check_open_slot(id, argv)?;
         }
         if info.exec.is_about_more_than_keys() && !names_keys(node, id) {
             return self.hold_all().map(|()| None);
@@ -337,10 +331,6 @@ impl Caller<'_, '_> {
             }
             KeyShape::None => Ok(None),
             _ => {
-                if info.flags.has(Flags::BLOCKING) && asks_to_block(argv) {
-                    let is_group = info.flags.has(Flags::WRITE);
-                    return Err(if is_group { NO_BLOCK_GROUP } else { NO_BLOCK_READ }.into());
-                }
                 let mut indexes = std::mem::take(&mut self.session.indexes);
                 indexes.clear();
                 // Arguments that name no keys as they should: the handler will say what is wrong.
@@ -355,6 +345,28 @@ impl Caller<'_, '_> {
                 held.map(|()| None)
             }
         }
+    }
+
+    /// While a slot moves key by key, an undeclared key that is absent here may be on the other node.
+    #[cold]
+    fn check_open_slot(&mut self, id: CommandId, argv: Args<'_>) -> Result<(), Stop> {
+        let Caller { context, session } = self;
+        let (node, view, known) =
+            (context.node, context.admission, session.only_keys.get_or_insert_default());
+        let (locked, limits) = (&mut session.held.locked, &view.live.data.limits);
+        let mut db =
+            Db::new(node.keyspace, locked, context.conn.db, view.now, ExpiryPolicy::Hide, limits);
+        for name in context.keys_of(id, argv) {
+            let key = node.keyspace.key(name);
+            if node.served.contains(key.slot) || known.iter().any(|known| known == name) {
+                continue;
+            }
+            if !db.holds(key.slot) || db.expires_at(&key).is_none() {
+                return Err(NOT_LOCAL.into());
+            }
+            known.push(name.to_vec());
+        }
+        Ok(())
     }
 
     #[inline]
@@ -439,11 +451,4 @@ pub(super) fn log(level: u8, text: &[u8]) {
         1 | 2 => tracing::info!(target: "script", "{text}"),
         _ => tracing::warn!(target: "script", "{text}"),
     }
-}
-
-/// Whether a command that reads streams would wait for them, which it says in words.
-fn asks_to_block(argv: Args<'_>) -> bool {
-    let is = |arg: &[u8], word: &[u8]| arg.eq_ignore_ascii_case(word);
-    let mut options = argv.iter().take_while(|arg| !is(arg, b"STREAMS"));
-    argv.iter().any(|arg| is(arg, b"STREAMS")) && options.any(|arg| is(arg, b"BLOCK"))
 }

@@ -86,7 +86,7 @@ impl ExecutionContext<'_> {
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let begun = self.may_begin(id, flags, &callee, calls).and_then(|is_out_of_memory| {
+        let begun = self.may_begin(id, flags, &callee, calls, keys).and_then(|is_out_of_memory| {
             if held.is_none() {
                 *held = Some(self.hold(keys, &callee)?);
             }
@@ -185,6 +185,7 @@ impl ExecutionContext<'_> {
         flags: Flags,
         callee: &Callee,
         calls: Calls,
+        keys: &[Slot],
     ) -> Result<bool, Flow> {
         if let Some(said) = callee.flags {
             if said.has(ScriptFlags::NO_CLUSTER) && self.admission.live.settings.cluster_enabled {
@@ -209,6 +210,11 @@ impl ExecutionContext<'_> {
             let is_held = self.node.pause.held() != Paused::Nothing;
             if is_held && self.conn.propagated.is_none() {
                 return Err(Flow::Wait(Wait::Pause(true)));
+            }
+            if !self.admission.word.is_master()
+                && let Err(moved) = self.route_all(keys, flags)
+            {
+                return Err(self.reject(id, &moved.to_string()));
             }
             return Err(self.reject(id, refusal));
         }

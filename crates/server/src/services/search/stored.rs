@@ -190,7 +190,14 @@ impl StoredSearch {
             // Fields come last.
             Change::Alter { name, words, .. } => {
                 let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                index.for_each(|index| index.words.extend(owned(words)));
+                // With `AS`, the first new field cannot be mistaken for an option of the last old one.
+                let words = match words {
+                    [source, next, ..] if !next.eq_ignore_ascii_case(b"AS") => {
+                        [&[*source, b"AS"], words].concat()
+                    }
+                    _ => words.to_vec(),
+                };
+                index.for_each(|index| index.words.extend(owned(&words)));
             }
             Change::Remove(name) => self.indexes.retain(|index| index.name != name),
             Change::Alias { alias, name } => {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::{CmdError, EventClass};
-use slotward_keyspace::{Db, DbIndex};
+use slotward_keyspace::{Db, DbIndex, ValueRef};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
 use slotward_types::slot_of;
@@ -93,7 +93,7 @@ impl Part for Deleted {
         let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
         for (number, key) in keys.iter().enumerate() {
             if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
-                delete(call, key).await?;
+                delete(call, key, Some(index.definition().key_type)).await?;
             }
             if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
                 tokio::task::yield_now().await;
@@ -107,16 +107,28 @@ impl Part for Deleted {
 pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
     find(call, call.arg(1))?;
     let key = call.arg(2).to_vec();
-    let is_removed = delete(call, &key).await?;
+    let is_removed = delete(call, &key, None).await?;
     call.reply.integer(is_removed.into());
     Ok(())
 }
 
 /// Removes a document as `DEL` does. Whether it was there.
-async fn delete(call: &mut NodeCall<'_>, key: &[u8]) -> Result<bool, CmdError> {
+async fn delete(
+    call: &mut NodeCall<'_>,
+    key: &[u8],
+    only: Option<KeyType>,
+) -> Result<bool, CmdError> {
     call.in_slot(slot_of(key), DB, |view, call| {
         check_place(call, key)?;
-        let is_removed = remove(view, key);
+        // Another client may have replaced the document since the index listed it.
+        let found = view.key(key);
+        let is_document = matches!(
+            (only, view.peek(&found)),
+            (None, _)
+                | (Some(KeyType::Hash), Some(ValueRef::Hash(_)))
+                | (Some(KeyType::Json), Some(ValueRef::Json(_)))
+        );
+        let is_removed = is_document && remove(view, key);
         if is_removed {
             let command = [&b"DEL"[..], key].into_iter().collect();
             record(call, view, key, vec![("del", EventClass::GENERIC, command)]);
