@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what building (`build`), testing (`test`), `make ship` (`ship`), `make far` (`far`), `make package` (`package`),
-# its test (`test-package`), that of the chart (`chart`) and checks of the console's page (`page`) need and what is not there
+# its test (`test-package`), that of the chart (`chart`), clients' suites (`clients`) and checks of the console's page (`page`) need and what is not there
 # yet. Packages come from apt, pip, npm and conda-forge by name. Never starts or enables a service.
 set -eu
 cd "$(dirname "$0")/.."
@@ -129,6 +129,27 @@ need_test_package() {
     need lintian lintian
 }
 
+# Tests compare with this Redis, or without it with the older one in .venv.
+newest_redis() {
+    if [ -x .venv/redis/bin/redis-server ] || ! command -v micromamba >/dev/null 2>&1; then return; fi
+    say "installing Redis 8.8"
+    micromamba create -y -q -p "$PWD/.venv/redis" -c conda-forge redis-server=8.8.0 >/dev/null ||
+        say "Redis 8.8 is not available: tests compare with 8.2"
+}
+
+# The source archive of redis-py has its tests.
+client_suite() {
+    suite=target/redis-py
+    [ ! -e $suite/installed ] || return 0
+    say "installing the suite of redis-py"
+    python3 -m venv $suite/venv
+    $suite/venv/bin/pip download -q --no-deps --no-binary redis -d $suite "$(grep ^redis== tests/requirements.txt)"
+    mkdir -p $suite/source
+    tar -xzf $suite/redis-*.tar.gz -C $suite/source --strip-components 1
+    $suite/venv/bin/pip install -q -r $suite/source/dev_requirements.txt
+    touch $suite/installed
+}
+
 # Debian has no Helm, conda-forge has.
 need_chart() {
     if command -v helm >/dev/null 2>&1 || [ -x target/helm/bin/helm ]; then return; fi
@@ -148,8 +169,9 @@ for part in "$@"; do
     package) need_package && apt_install ;;
     test-package) need_test_package && apt_install ;;
     chart) need_chart && venv tests/chart.requirements.txt ;;
+    clients) client_suite ;;
     page) need_page && apt_install && page_modules ;;
-    test) need_test && apt_install && venv tests/requirements.txt && node_modules && page_modules ;;
+    test) need_test && apt_install && venv tests/requirements.txt && newest_redis && node_modules && page_modules ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
 done

@@ -7,10 +7,12 @@ import codecs
 import dataclasses
 import functools
 import os
+import random
 import re
 import select
 import tempfile
 
+import grammar
 from test_docs import fields, plain
 
 import harness
@@ -51,6 +53,28 @@ class Row:
     arguments: list
     # Its example, and then each of its options. Empty for commands about the node.
     script: list = dataclasses.field(default_factory=list)
+    example: list = dataclasses.field(default_factory=list)
+
+    @functools.cached_property
+    def grammar(self):
+        return grammar.tree(self.arguments)
+
+    @functools.cached_property
+    def options(self):
+        return grammar.options(self.grammar)
+
+    @functools.cached_property
+    def keys(self):
+        """Those of its example, and one that the example does not create."""
+        return sorted({b"unused", *(key for command in self.example for key in command.keys)})
+
+    def draw(self, random, option=None, rename=lambda key: key):
+        """A random form of the command, with this option if one is given."""
+        model = random.choice([command for command in self.example if command.row is self])
+        name = self.name.upper().encode().split(b"|")
+        strings = [word for word in model.words[len(name):] if word not in (*self.keys, *self.options, b"*")]
+        keys = [rename(key) for key in model.keys * 3 + self.keys]
+        return [*name, *grammar.Draw(random, keys, strings, option).sequence(self.grammar)]
 
     def variants(self, values):
         """The shortest form of the command, one form for each option, and one with all options."""
@@ -94,13 +118,34 @@ def parse(connection, table, words):
     return Command(row, words, indexes)
 
 
+def accepted_options(client, row, script):
+    """Runs the script. Returns the options of those of the row's commands that succeed."""
+    succeeded = [command for command in script if not isinstance(client.run(command), Error) and command.row is row]
+    return row.options & {word.upper() for command in succeeded for word in command.words}
+
+
+def _complete(client, table, row):
+    """Extends the row's script until each option has been accepted, not only refused."""
+    client.call("FLUSHALL")
+    missing, draws = row.options - accepted_options(client, row, row.script), random.Random(row.name)
+    deletes = [parse(client, table, [b"DEL", key]) for key in row.keys]
+    for _ in range(3000):
+        if not missing:
+            return
+        command = parse(client, table, row.draw(draws, draws.choice(sorted(missing))))
+        attempt = [*deletes, *row.example[:draws.randint(0, len(row.example))], command]
+        if found := missing & accepted_options(client, row, attempt):
+            missing -= found
+            row.script += attempt
+
+
 @functools.cache
 def rows():
     """All commands and subcommands, by name."""
     with tempfile.TemporaryDirectory() as folder:
         node = harness.node(folder, *DEBUG)
         node.command[0] = os.environ.get("TABLE_BINARY", node.command[0])
-        connection, table = Connection(node.start().port), {}
+        connection, table = Client(node.start()), {}
         for command in plain(connection.call("COMMAND")):
             for info in command[9] or [command]:
                 docs = fields(plain(connection.call("COMMAND", "DOCS", info[0]))[1])
@@ -109,8 +154,10 @@ def rows():
             script = [parse(connection, table, split(line[2:])) for line in text.splitlines() if line[:2] == "> "]
             keys = [key for command in script if command.row is table.get(name) for key in command.keys]
             if keys:
+                table[name].example = [command for command in script if command.row]
                 script += [parse(connection, table, words) for words in table[name].variants({"key": keys[0]})]
                 table[name].script = [command for command in script if command.row]
+                _complete(connection, table, table[name])
         node.kill()
         return table
 

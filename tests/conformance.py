@@ -13,6 +13,7 @@ cluster mode. So there it runs alone, and is compared with a cluster of three sh
 
 import argparse
 import contextlib
+import random
 import re
 import subprocess
 import sys
@@ -23,6 +24,7 @@ import diff_json
 import diff_search
 import diff_series
 import diff_sketch
+import diff_table
 import harness
 from differences import FAMILIES, OF_MODULES, YOUNG, Words, comparable, near
 from resp import Connection, Error, Status
@@ -229,6 +231,19 @@ EXPLAINED = [
      "Doubles are printed in the fewest digits that tell them, as in Redis since 7.2."),
     (("valkey-9.1",), "Z", lambda ours, theirs: ours == [] and isinstance(theirs, list),
      "Ranges BYLEX with a negative offset are empty, as in Redis."),
+    (("redis-8.8",), "H", lambda ours, theirs: isinstance(ours, Error) and isinstance(theirs, Error)
+     and b"field" in bytes(ours).lower(),
+     "Mistakes in the arguments of field TTL commands are reported in the words of Redis 8.2."),
+    (("redis-8.8",), "HSETEX", lambda ours, theirs: is_error(theirs, b"argument: NX") or is_error(theirs, b"argument: XX"),
+     "HSETEX accepts NX and XX, as in Valkey."),
+    (("redis-8.8",), "VADD", lambda ours, theirs: ours in (0, 1) and is_error(theirs, b"invalid vector specification"),
+     "VADD accepts a REDUCE above the vector's dimension, as in Redis 8.2."),
+    (("redis-8.8",), "VRANGE", lambda ours, theirs: ours == [] and is_error(theirs, b"can only be used as"),
+     "VRANGE from + or up to - returns no elements, where Redis returns an error."),
+    (("redis-8.8",), "XREAD", lambda ours, theirs: isinstance(ours, Error) and is_error(theirs, b"CROSSSLOT"),
+     "XREAD with fewer ids than keys reports that before it checks the slots, as in Redis 8.2."),
+    (("redis-8.8",), "AR", lambda ours, theirs: is_error(ours, b"invalid array index") or is_error(ours, b"regular expression"),
+     "Array commands refuse an index with leading zeros, and a regular expression that begins with a repetition."),
 ]
 
 
@@ -241,7 +256,9 @@ def is_explained(peer, command, before, ours, theirs):
         earlier, _, name = which.rpartition(" … ")
         return command[0].upper().startswith(name) and (
             not earlier or any(other[0].upper() == earlier and other[1] == command[-1] for other in before))
-    return any(peer in peers and is_it(which) and matches(ours, theirs) for peers, which, matches, _ in EXPLAINED)
+    # Redis 8.8 differs wherever 8.2 does.
+    names = {peer, "redis-8.2"} if peer == "redis-8.8" else {peer}
+    return any(names & {*peers} and is_it(which) and matches(ours, theirs) for peers, which, matches, _ in EXPLAINED)
 
 
 class Transcript:
@@ -392,7 +409,7 @@ def episodes(seed, known, peer, names=None):
         while len(commands) < EPISODE:
             chosen = family if family is not None and not words.chance(0.1) else words.one(generators)
             command = chosen(words)
-            if command[0].upper() in known:
+            if command[0].upper() in known and not (peer == "redis-8.8" and diff_table.changed_in_8_8(command)):
                 commands.append(command)
         yield commands
 
@@ -407,7 +424,7 @@ def start_pair(folder, binary, cluster):
     """A node of ours and a real server, each alone or owning all slots."""
     options = ["--cluster-enabled", "yes"] if cluster else []
     ours = harness.node(folder, *options, "--enable-debug-command", "yes")
-    theirs = harness.real_redis(folder, *options)
+    theirs = harness.real_redis(folder, *options, "--hz", 500)
     theirs.command[0] = str(binary)
     for process in (ours, theirs):
         process.start()
@@ -430,6 +447,8 @@ def compare(peer, binary, protocol, cluster, count, seed, families):
             pair = Pair(peer, ours, theirs, protocol)
             name = f"{peer} RESP{protocol} {'cluster' if cluster else 'alone'}"
             differences = run(pair, name, peer, count, seed, families)
+            if peer == "redis-8.8" and not families and not cluster:
+                differences += run_table(pair, name, seed)
             pair.close()
             harness.assert_no_panic([ours])
             return differences
@@ -490,6 +509,16 @@ def run(pair, name, peer, count, seed, families, first=()):
     seconds = time.monotonic() - begun
     print(f"{name}: {done} commands, {differences} differences, {seconds:.0f} s", flush=True)
     return differences
+
+
+def run_table(pair, name, seed):
+    """Every command that both servers have, with options drawn from the command table."""
+    pair.compare([])
+    draws = random.Random(f"{seed} {name}")
+    found = [one for _ in range(5) for one in diff_table.differences(pair, draws, is_explained)]
+    for commands, ours, theirs in found:
+        print(f"{name}: DIFFERENCE\n    {commands}\n    ours   {ours!r}\n    theirs {theirs!r}", flush=True)
+    return len(found)
 
 
 def main():

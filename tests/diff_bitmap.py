@@ -66,4 +66,4 @@ def commands_8_2(w):
 
 def family(w):
     """One command that the peer knows."""
-    return commands_8_2(w) if getattr(w, "peer", None) == "redis-8.2" else commands(w)
+    return commands_8_2(w) if getattr(w, "peer", None) in ("redis-8.2", "redis-8.8") else commands(w)

@@ -8,7 +8,7 @@ VALUES = ["v", "", "7", "-12345", "a value that is somewhat longer than others",
 BAD_IDS = ["x", "", "-1", "1-", "1-x", "18446744073709551616", "5-*", "$", ">", "(1", "1-1-1"]
 REFERENCES = ["KEEPREF", "DELREF", "ACKED"]
 # From these versions on there is more than Redis 7.0 has.
-NEWER = {"redis-8.2"}
+NEWER = {"redis-8.2", "redis-8.8"}
 
 
 def _id(w):
@@ -156,10 +156,21 @@ def _without_clocks(value, named=None):
     return value
 
 
+def _without_new_fields(reply):
+    """Redis 8.8 always has these fields. Here they appear once a stream has used them."""
+    def is_other(name):
+        return not (isinstance(name, bytes) and name.startswith((b"idmp-", b"pids-", b"iids-", b"nacked-")))
+    if isinstance(reply, tuple) and reply[0] == "map":
+        return ("map", [(name, _without_new_fields(value)) for name, value in reply[1] if is_other(name)])
+    if isinstance(reply, list):
+        return [_without_new_fields(item) for at, item in enumerate(reply) if is_other(reply[at - at % 2])]
+    return reply
+
+
 def comparable_stream(command, reply):
     """The reply of a command on a stream without what the clock or the server's memory tells."""
     if command[0] == "XINFO":
-        return _without_clocks(reply)
+        return _without_clocks(_without_new_fields(reply))
     if command[0] == "XPENDING" and isinstance(reply, list) and len(command) > 3:
         return [[*item[:2], "idle", *item[3:]] for item in reply]
     return reply

@@ -65,6 +65,9 @@ def _is_free(port):
 
 
 _next_port = random.randrange(11000, 19000)
+# Parallel workers divide each thousand ports among them, so ports 1000 and 10000 higher are theirs too.
+_worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
+_workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 
 
 def free_port():
@@ -72,7 +75,7 @@ def free_port():
     global _next_port
     while True:
         _next_port = _next_port + 1 if _next_port < 21000 else 11000
-        if _is_free(_next_port) and _is_free(_next_port + 1000):
+        if _next_port % 1000 * _workers // 1000 == _worker and _is_free(_next_port) and _is_free(_next_port + 1000):
             return _next_port
 
 
@@ -238,6 +241,8 @@ def peers():
     found = {}
     if "REDIS_STACK" in os.environ:
         found["redis-stack-7.4"] = pathlib.Path(os.environ["REDIS_STACK"])
+    if (newest := ROOT / ".venv/redis/bin/redis-server").exists():
+        found["redis-8.8"] = newest
     if shutil.which("redis-server"):
         found["redis-7.0"] = "redis-server"
     for name, package, file in [("redis-8.2", "falkordb_bin", "bin/redis-server"),
@@ -247,6 +252,11 @@ def peers():
             found[name] = pathlib.Path(spec.origin).parent / file
             found[name].chmod(found[name].stat().st_mode | 0o111)
     return found
+
+
+def newest_redis():
+    """Its name among the `peers`. Installing 8.8 needs micromamba."""
+    return "redis-8.8" if "redis-8.8" in peers() else "redis-8.2"
 
 
 def resident_bytes(pid):

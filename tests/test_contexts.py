@@ -144,10 +144,23 @@ def test_commands_about_the_node(shard, start_node):
 
 def test_scripts_and_transactions_refuse_what_redis_refuses(folder):
     peer = harness.real_redis(folder)
-    peer.command[0] = str(harness.peers()["redis-8.2"])
+    peer.command[0] = str(harness.peers()[harness.newest_redis()])
     table = Connection(peer.start().port).call("COMMAND")
     peer.kill()
     theirs = {info[0].decode(): {flag.decode() for flag in info[2]} for one in table for info in one[9] or [one]}
     differences = {name: (theirs[name] ^ {*rows()[name].flags}) & {"noscript", "no_multi"}
                    for name in theirs.keys() & rows().keys()}
     assert len(differences) > 300 and not any(differences.values())
+
+
+def test_writes_to_a_writable_replica_stay_out_of_its_log(start_node):
+    shard, target = Shard(start_node, ("--replica-read-only", "no", "--repl-ping-replica-period", 3600)), start_node()
+    client = Client(shard.replica)
+    for row in (row for row in rows().values() if "write" in row.flags and not row.script):
+        lines = [line.replace("HOST PORT", f"{HOST} {target.port}") for line in LINES.get(row.name, [])]
+        for words in [split(line) for line in lines] or row.variants(VALUES):
+            for request in ([words], [["MULTI"], words, ["EXEC"]]):
+                client.pipeline([*map(split, FIXTURE), *request])
+    shard.client.check("SET", "last", 1)
+    eventually(lambda: shard.replica.call("GET", "last"), "the master's write")
+    assert len({node.info("replication")["master_repl_offset"] for node in (shard.master, shard.replica)}) == 1

@@ -1,21 +1,25 @@
-"""The same random commands to us and to Debian's redis-server 7.0: the same replies.
+"""The same random commands to us and to the oldest and the newest supported Redis: the same replies.
 
-The seed is in the test's name. `make conformance` sends many more, to newer servers too.
+The seed is in the test's name. `make conformance` sends many more, to other servers too.
 """
 
+import random
+
+import diff_table
 import pytest
+from conformance import Pair, episodes, is_explained, start_pair
 
 import harness
-from conformance import Pair, episodes, start_pair
 
 EPISODES = 4
+PAIRS = [(peer, mode) for peer in ("redis-7.0", harness.newest_redis()) for mode in ("alone", "cluster")]
 
 
-@pytest.fixture(scope="module", params=["alone", "cluster"])
+@pytest.fixture(scope="module", params=PAIRS, ids=" ".join)
 def servers(request, tmp_path_factory):
-    harness.need("redis-server")
-    ours, theirs = start_pair(tmp_path_factory.mktemp("pair"), "redis-server", request.param == "cluster")
-    yield ours, theirs
+    peer, mode = request.param
+    ours, theirs = start_pair(tmp_path_factory.mktemp("pair"), harness.peers()[peer], mode == "cluster")
+    yield peer, ours, theirs
     harness.assert_no_panic([ours])
     for process in (ours, theirs):
         process.kill()
@@ -24,8 +28,8 @@ def servers(request, tmp_path_factory):
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("seed", range(4))
 def test_replies_are_the_same(servers, seed, protocol):
-    pair = Pair("redis-7.0", *servers, protocol)
-    drawn = episodes(seed, pair.known(), "redis-7.0")
+    pair = Pair(*servers, protocol)
+    drawn = episodes(seed, pair.known(), pair.peer)
     for _ in range(EPISODES):
         commands = next(drawn)
         if pair.run(commands) is not None:
@@ -33,3 +37,14 @@ def test_replies_are_the_same(servers, seed, protocol):
             assert found is None, (commands[-8:], found)
             pytest.fail("a difference that does not come again")
     pair.close()
+
+
+@pytest.mark.skipif("redis-8.8" not in harness.peers(), reason="Redis 8.8 is installed only where micromamba is")
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_options_from_the_table_get_the_same_replies(folder, protocol):
+    processes = start_pair(folder, harness.peers()["redis-8.8"], cluster=False)
+    pair = Pair("redis-8.8", *processes, protocol)
+    found = list(diff_table.differences(pair, random.Random(protocol), is_explained))
+    for process in processes:
+        process.kill()
+    assert pair.compared > 4000 and not found, "\n".join(map(str, found))

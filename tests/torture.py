@@ -20,6 +20,7 @@ import time
 
 import redis
 
+from command_table import rows
 from torture_moves import Moves
 from torture_world import World
 
@@ -37,6 +38,8 @@ ENOUGH, GRACE_S = 2, 300
 
 def torture(minutes, seed, variant, connections, say=lambda line: None, record=False):
     """Runs one world; raises what it finds."""
+    # Read once, before the clients' processes are forked.
+    rows()
     with tempfile.TemporaryDirectory() as folder:
         kind, settings = VARIANTS[variant]
         world = kind(folder, seed, settings, connections, record)

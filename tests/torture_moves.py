@@ -27,7 +27,7 @@ def tagged(seed):
     while True:
         tag = f"{{{draw.randrange(TAGS)}}}"
         for _ in range(BATCHES_PER_TAG):
-            yield tag, [[tag + word if KEY.fullmatch(word) else word for word in words]
+            yield tag, [[tag + word if isinstance(word, str) and KEY.fullmatch(word) else word for word in words]
                         for words in itertools.islice(commands, BATCH)]
 
 

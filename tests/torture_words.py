@@ -6,6 +6,7 @@ import diff_hash_ttl
 import diff_json
 import diff_series
 import diff_sketch
+import diff_table
 from differences import FAMILIES, Words
 
 DATABASES = 4
@@ -134,7 +135,7 @@ def _series(w):
 
 
 GENERATORS = [*FAMILIES.values(), *diff_sketch.COMMANDS.values(), _series, diff_json.commands, diff_hash_ttl.commands,
-              _blocking, _expiry, _draws, _whole]
+              _blocking, _expiry, _draws, _whole, *[diff_table.commands] * 8]
 # Each of these costs as much as hundreds of others.
 RARE = [_big]
 
