@@ -193,9 +193,10 @@ asan-build:
 	@scripts/install.sh build
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo build --locked --profile asan --target $(HOST_TRIPLE) -p slotward --features asan
 
+# Scripts measure their stack by the addresses of locals, which detect_stack_use_after_return would move to the heap.
 asan: asan-build
 	@scripts/install.sh test
-	ASAN_OPTIONS=detect_leaks=0 BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
+	ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=0 BINARY=$(CURDIR)/target/$(HOST_TRIPLE)/asan/slotward \
 		.venv/bin/python -m pytest --timeout 3600 tests/test_contexts.py tests/test_routes.py
 
 failover: $(SLOTWARD)-built

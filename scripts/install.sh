@@ -137,6 +137,14 @@ newest_redis() {
         say "Redis 8.8 is not available: tests compare with 8.2"
 }
 
+# Building it takes minutes, so conda-forge's build comes first.
+cargo_deny() {
+    [ ! -x .venv/deny/bin/cargo-deny ] || return 0
+    say "installing cargo-deny"
+    micromamba create -y -q -p "$PWD/.venv/deny" -c conda-forge cargo-deny=0.19.0 >/dev/null 2>&1 ||
+        cargo install --quiet --locked --debug --root .venv/deny cargo-deny@0.19.0
+}
+
 # The source archive of redis-py has its tests.
 client_suite() {
     suite=target/redis-py
@@ -171,7 +179,7 @@ for part in "$@"; do
     chart) need_chart && venv tests/chart.requirements.txt ;;
     clients) client_suite ;;
     page) need_page && apt_install && page_modules ;;
-    test) need_test && apt_install && venv tests/requirements.txt && newest_redis && node_modules && page_modules ;;
+    test) need_test && apt_install && venv tests/requirements.txt && newest_redis && cargo_deny && node_modules && page_modules ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
 done

@@ -19,7 +19,7 @@ def digest(port):
 def pytest_runtest_call(item):
     result = yield
     # A test may have set a password or replaced the sockets with mocks.
-    with contextlib.suppress(OSError, TypeError, ValueError):
+    with contextlib.suppress(AttributeError, OSError, TypeError, ValueError):
         deadline = time.monotonic() + 5
         while not isinstance(ours := digest(6379), Error):
             if ours == digest(6380) or time.monotonic() > deadline:

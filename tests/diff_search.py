@@ -167,7 +167,7 @@ def comparable(command, reply):
     name, is_sorted = command[0], "SORTBY" in command
     if name == "FT.SUGGET":
         # That server has nil for a key that is not there.
-        return sorted(map(bytes, reply)) if isinstance(reply, list) else []
+        return sorted(map(repr, reply)) if isinstance(reply, list) else []
     if name not in ("FT.SEARCH", "FT.AGGREGATE"):
         return reply
     if isinstance(reply, Tagged):

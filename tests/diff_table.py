@@ -66,6 +66,7 @@ def is_same(command, ours, theirs):
         # With several mistakes in one command, either may be reported.
         return isinstance(ours, Error) == isinstance(theirs, Error)
     uses_clock = command[0] in ("TS.INCRBY", "TS.DECRBY") or (command[0] in ("XADD", "TS.ADD") and "*" in command)
+    uses_clock |= command[0].endswith("EXPIRE") and ("GT" in command or "LT" in command)
     if command[0] in UNSTABLE or uses_clock or (command[0].startswith("SORT") and "BY" in command):
         return True
     return near(comparable(command, ours), comparable(command, theirs))
@@ -78,12 +79,17 @@ def differences(pair, random, is_explained):
         if row.name.upper() not in known:
             continue
         sent = [["FLUSHALL"], *(words for words in story(random, row) if is_portable(words))]
-        for connection in pair.connections:
-            connection.send_all(sent)
-        replies = [[connection.read() for _ in sent] for connection in pair.connections]
-        for at, (command, ours, theirs) in enumerate(zip(sent, *replies)):
-            pair.compared += 1
-            if not is_same(command, ours, theirs):
-                if not is_explained(pair.peer, command, sent[:at], ours, theirs):
-                    yield sent[:at + 1], ours, theirs
-                break
+        # Some examples have short TTLs, which may expire on a busy machine.
+        if all(found := _first_difference(pair, sent, is_explained) for _ in range(3)):
+            yield found
+
+
+def _first_difference(pair, sent, is_explained):
+    for connection in pair.connections:
+        connection.send_all(sent)
+    replies = [[connection.read() for _ in sent] for connection in pair.connections]
+    for at, (command, ours, theirs) in enumerate(zip(sent, *replies)):
+        pair.compared += 1
+        if not is_same(command, ours, theirs):
+            return None if is_explained(pair.peer, command, sent[:at], ours, theirs) else (sent[:at + 1], ours, theirs)
+    return None

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 import redis
+from secured import Secured, grpc_answers, passwords
 
 import harness
 from harness import eventually, run_binary
@@ -17,6 +18,7 @@ class Writer(threading.Thread):
     def __init__(self, cluster):
         super().__init__(daemon=True)
         self.cluster, self.acknowledged, self.done = cluster, [], threading.Event()
+        self.failures = []
 
     def run(self):
         client, number = self.cluster.client(), 0
@@ -25,8 +27,8 @@ class Writer(threading.Thread):
             try:
                 client.set(f"key{number}", number)
                 self.acknowledged.append(number)
-            except (redis.RedisError, redis.exceptions.RedisClusterException):
-                pass
+            except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
+                self.failures.append(error)
 
 
 def features(cluster):
@@ -67,3 +69,28 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_firs
     finally:
         cluster.kill()
         harness.assert_no_panic(order)
+
+
+@pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
+def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, sentinels, nodes_first):
+    with Secured(folder, "pw", ("--appendonly", "yes"), sentinels) as cluster:
+        for process in cluster.processes:
+            process.command[0] = os.environ["OLD"]
+        cluster.start().tool("password", "--new-pass", "pw")
+        seeds = [redis.cluster.ClusterNode(harness.HOST, node.port) for node in cluster.nodes]
+        cluster.client = lambda: redis.RedisCluster(startup_nodes=seeds, password="pw", decode_responses=True)
+        (writer := Writer(cluster)).start()
+        for process in cluster.processes[::-1 if nodes_first else 1]:
+            assert all(map(grpc_answers, cluster.grpc_ports))
+            process.stop()
+            process.command[0] = str(harness.BINARY)
+            process.start()
+            cluster.wait_healthy()
+        cluster.wait_enforced().reconnect_replicas()
+        writer.done.set()
+        writer.join()
+        assert not any(map(grpc_answers, cluster.grpc_ports))
+        client = cluster.client()
+        assert writer.failures == [] and len(writer.acknowledged) > 100
+        assert [n for n in writer.acknowledged if client.get(f"key{n}") != str(n)] == []
+        print(f"{len(writer.acknowledged)} requests, none failed")

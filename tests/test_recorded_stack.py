@@ -4,6 +4,7 @@
 command, then its reply.
 """
 
+import contextlib
 import io
 import itertools
 import lzma
@@ -49,10 +50,10 @@ def record(folder, family):
         received = b""
         while not received.endswith(marker):
             received += connection.file.read1() or pytest.fail(f"Redis Stack ended at {command}")
-        # It sends two replies to some invalid commands.
-        first = Recording(received)
-        first.read()
-        data += encode(command) + received[:first.file.tell()]
+        # To some invalid commands it sends two replies, or half of one.
+        with contextlib.suppress(ConnectionError):
+            (first := Recording(received.removesuffix(marker))).read()
+            data += encode(command) + received[:first.file.tell()]
     peer.kill()
     return data
 

@@ -14,7 +14,7 @@ impl Rights {
     /// To learn what it holds.
     pub(crate) const READ: Rights = Rights(1);
     /// To change it.
-    const WRITE: Rights = Rights(2);
+    pub(crate) const WRITE: Rights = Rights(2);
     pub(crate) const ALL: Rights = Rights(3);
 
     /// What a command needs that does this to a key. Who may do anything to it, may also ask for facts
@@ -68,6 +68,16 @@ impl KeyRules {
             KeyRules::Some(patterns) => patterns
                 .iter()
                 .any(|(rights, pattern)| rights.covers(needed) && pattern.matches(key)),
+        }
+    }
+
+    /// Whether this much may be done to every key with a prefix.
+    pub(crate) fn allow_prefix(&self, prefix: &[u8], needed: Rights) -> bool {
+        match self {
+            KeyRules::All => true,
+            KeyRules::Some(patterns) => patterns
+                .iter()
+                .any(|(rights, pattern)| rights.covers(needed) && pattern.covers(prefix)),
         }
     }
 

@@ -62,6 +62,14 @@ impl Pattern {
         &self.text
     }
 
+    /// Whether every name that begins with `prefix` matches.
+    pub(crate) fn covers(&self, prefix: &[u8]) -> bool {
+        // A final star that is escaped, or inside an open bracket, matches one byte and not a longer name.
+        self.text.ends_with(b"*")
+            && self.matches(prefix)
+            && self.matches(&[prefix, b"\0\xff"].concat())
+    }
+
     #[inline]
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
         match self.form {

@@ -1,6 +1,6 @@
 //! One set of permissions: commands, keys, channels and databases that go together.
 
-use slotward_commands::{Access, Channels, Flags, KeyShape, Registry};
+use slotward_commands::{Access, Channels, Flags, Indirect, KeyShape, Registry};
 
 use crate::channels::ChannelRules;
 use crate::databases::DatabaseRules;
@@ -122,9 +122,14 @@ impl Permissions {
         denied.map_or(Ok(()), |index| Err(Denied::Channel(index)))
     }
 
-    /// Whether this key may be read.
-    pub(crate) fn allow_reading(&self, key: &[u8]) -> bool {
-        self.keys.allow(key, Rights::READ)
+    /// Whether keys that no argument names may be accessed.
+    pub(crate) fn allow_indirect(&self, access: Indirect<'_>) -> bool {
+        match access {
+            Indirect::Read(key) => self.keys.allow(key, Rights::READ),
+            Indirect::Write(key) => self.keys.allow(key, Rights::WRITE),
+            Indirect::ReadPrefix(prefix) => self.keys.allow_prefix(prefix, Rights::READ),
+            Indirect::WritePrefix(prefix) => self.keys.allow_prefix(prefix, Rights::WRITE),
+        }
     }
 
     /// Whether every key may be read.

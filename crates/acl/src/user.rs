@@ -154,9 +154,13 @@ impl User {
         (!self.permissions.iter().any(allows)).then_some(option)
     }
 
-    /// Whether it may read this key.
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.permissions.iter().any(|permissions| permissions.allow_reading(key))
+    /// Whether one selector allows both the command and its access to keys that no argument names.
+    pub fn allows_indirect(
+        &self,
+        asked: &Asked<'_>,
+        access: slotward_commands::Indirect<'_>,
+    ) -> bool {
+        self.permissions.iter().any(|one| one.allow_indirect(access) && one.check(asked).is_ok())
     }
 
     /// Whether it may listen to a channel, or to a pattern of channels.

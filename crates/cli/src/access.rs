@@ -44,6 +44,9 @@ pub(crate) struct Access {
         help_heading = HEADING
     )]
     password: Option<String>,
+    /// Tried where `password` is missing or refused.
+    #[arg(skip)]
+    fallback: Option<String>,
     #[command(flatten)]
     tls: TlsOptions,
     /// All nodes that were there when it was last looked: those that were told may be gone later.
@@ -126,6 +129,11 @@ impl Access {
         Access { password, ..self.clone() }
     }
 
+    /// The same cluster while the user's password changes to this one.
+    pub(crate) fn with_fallback(&self, password: Option<&str>) -> Access {
+        Access { fallback: password.map(str::to_owned), ..self.clone() }
+    }
+
     /// Connects to a node.
     pub(crate) fn connect(&self, address: &str) -> Result<Client, ClientError> {
         self.connect_for(address, PATIENCE)
@@ -144,6 +152,18 @@ impl Access {
 
     /// Logs in, if there is anything to log in with.
     pub(crate) fn log_in(&self, client: &mut Client) -> Result<(), ClientError> {
+        let outcome = self.send_password(client);
+        let Some(fallback) = &self.fallback else { return outcome };
+        match outcome.and_then(|()| client.call(&["PING"])) {
+            Err(ClientError::Refused(_, text)) if text.starts_with("NOPERM") => Ok(()),
+            Err(refusal @ ClientError::Refused(..)) => {
+                self.with_password(Some(fallback)).send_password(client).or(Err(refusal))
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
+    fn send_password(&self, client: &mut Client) -> Result<(), ClientError> {
         let answer = match self.identity() {
             (Some(user), password) => client.call(&["AUTH", user, password.unwrap_or_default()]),
             (None, Some(password)) => client.call(&["AUTH", password]),

@@ -121,6 +121,15 @@ pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<d
     })
 }
 
+/// When the certificate that this address serves expires, in seconds since 1970.
+pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
+    let anonymous =
+        || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
+    let stream = reach(address, timeout).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
+    SECURITY.get().cloned().or_else(anonymous)?.served_expiry(address.rsplit_once(':')?.0, stream)
+}
+
 /// A connection to a node or a sentinel.
 pub(crate) struct Client {
     address: String,

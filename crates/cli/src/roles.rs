@@ -68,14 +68,13 @@ impl Role {
 
 /// Starts a sentinel inside a data node with these settings.
 fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<HostedSentinel> {
-    let SentinelSeat { dir, host, port, grpc_port, seeds, on_group } = seat;
+    let SentinelSeat { dir, host, port, grpc_port, seeds, on_group, connector } = seat;
     let announced_port = match settings.cluster_announce_bus_port {
         0 => grpc_port,
         announced => announced,
     };
     let announced =
         address(&slotward_config::SentinelAddress { host, port, grpc_port: announced_port });
-    let tls = Tls::new(settings)?;
     let config = SentinelConfig {
         bind: bound_addresses(&settings.bind)?,
         port,
@@ -84,7 +83,8 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
         hosted: Some(if seeds.is_empty() { Hosted::Founds } else { Hosted::Joins }),
         seeds: seeds.iter().map(address).collect(),
         announce: Some(announced),
-        security: settings.tls_cluster.then(|| Security { tls, port: 0, links: true }),
+        security: connector.tls.map(|tls| Security { tls, port: 0, links: true }),
+        keyring: connector.keyring,
         raft_heartbeat_ms: settings.raft_heartbeat_ms,
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),
         timing: Some(slotward_sentinel::timing(settings, None)),
@@ -116,6 +116,7 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
         announce: announced(settings, &peers)?,
         peers,
         hosted: None,
+        keyring: Arc::default(),
         announce_to: settings.announce_to.clone(),
         seeds,
         monitors,

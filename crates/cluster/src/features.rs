@@ -20,13 +20,16 @@ impl Features {
     pub const COMMON_DELTAS: Features = Features(1 << 1);
     /// `MIGRATING` and `IMPORTING` as part of the topology.
     pub const OPEN_SLOTS: Features = Features(1 << 2);
+    /// Mutual authentication of nodes and sentinels.
+    pub const MEMBER_AUTH: Features = Features(1 << 3);
     /// What this version supports.
-    pub const ALL: Features = Features(0b111);
+    pub const ALL: Features = Features(0b1111);
 
-    const NAMES: [(Features, &str); 3] = [
+    const NAMES: [(Features, &str); 4] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::COMMON_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
+        (Features::MEMBER_AUTH, "member-auth"),
     ];
 
     /// Whether every feature of `other` is in this set.

@@ -314,12 +314,19 @@ pub enum CommonKind {
     Settings,
     /// Definitions of search indexes.
     Indexes,
+    /// The keys with which members authenticate to each other.
+    AuthKeys,
 }
 
 impl CommonKind {
     /// Every kind.
-    pub const ALL: [CommonKind; 4] =
-        [CommonKind::Functions, CommonKind::Users, CommonKind::Settings, CommonKind::Indexes];
+    pub const ALL: [CommonKind; 5] = [
+        CommonKind::Functions,
+        CommonKind::Users,
+        CommonKind::Settings,
+        CommonKind::Indexes,
+        CommonKind::AuthKeys,
+    ];
 }
 
 impl fmt::Display for CommonKind {
@@ -329,6 +336,7 @@ impl fmt::Display for CommonKind {
             CommonKind::Users => "users",
             CommonKind::Settings => "settings",
             CommonKind::Indexes => "definitions of indexes",
+            CommonKind::AuthKeys => "authentication keys",
         })
     }
 }
@@ -373,6 +381,9 @@ pub struct Topology {
     /// Which search indexes there are. Kept like `unmanaged`.
     #[serde(skip)]
     pub indexes: Common,
+    /// The keys with which members authenticate. Kept like `unmanaged`.
+    #[serde(skip)]
+    pub auth_keys: Common,
     /// The features that entries of the log have needed: a sentinel without them cannot join. Kept like `unmanaged`.
     #[serde(skip)]
     pub features_used: Features,
@@ -414,6 +425,7 @@ impl Topology {
             CommonKind::Users => &self.users,
             CommonKind::Settings => &self.settings,
             CommonKind::Indexes => &self.indexes,
+            CommonKind::AuthKeys => &self.auth_keys,
         }
     }
 
@@ -424,6 +436,7 @@ impl Topology {
             CommonKind::Users => &mut self.users,
             CommonKind::Settings => &mut self.settings,
             CommonKind::Indexes => &mut self.indexes,
+            CommonKind::AuthKeys => &mut self.auth_keys,
         }
     }
 

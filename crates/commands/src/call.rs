@@ -29,9 +29,34 @@ pub struct Call<'a> {
     pub fieldsets: &'a mut Fieldsets,
     /// The first key, if its slot and hash are known already (from prefetching).
     pub first_key: Option<Key<'a>>,
+    /// Checks the rights of the client's user. `None` for replayed commands.
+    pub allows: Option<&'a dyn Fn(Indirect<'_>) -> bool>,
+}
+
+/// An access to keys that the key specifications of a command do not cover.
+#[derive(Debug, Clone, Copy)]
+pub enum Indirect<'a> {
+    /// Reads this key.
+    Read(&'a [u8]),
+    /// Changes this key.
+    Write(&'a [u8]),
+    /// Reads any key with this prefix.
+    ReadPrefix(&'a [u8]),
+    /// Changes or deletes any key with this prefix, or changes their index.
+    WritePrefix(&'a [u8]),
 }
 
 impl<'a> Call<'a> {
+    /// Fails unless the client's user has the right to this access.
+    pub(crate) fn check_access(&self, access: Indirect<'_>) -> Result<(), CmdError> {
+        let is_allowed = self.allows.is_none_or(|allows| allows(access));
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(CmdError::text("NOPERM No permissions to access a key"))
+        }
+    }
+
     /// The argument at `index`, which the arity or a check of `argv.len()` has made sure of.
     ///
     /// # Panics

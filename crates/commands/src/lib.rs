@@ -60,7 +60,7 @@ mod zset;
 pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, audited_text};
 pub use blocking::WaitFor;
-pub use call::Call;
+pub use call::{Call, Indirect};
 pub use command::{Arity, CATEGORIES, Command, Deprecated, Flags, Group, Run};
 pub use digest::{Digest, digest_slot, digest_value};
 pub use effects::{Effects, Event, EventClass, Removal, take_removals};

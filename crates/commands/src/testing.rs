@@ -126,6 +126,7 @@ impl Node {
             effects: &mut effects,
             fieldsets: &mut self.fieldsets,
             first_key,
+            allows: None,
         };
         let result = run(&mut call);
         let expired: Vec<(DbIndex, OwnedArgs)> = take_removals(&mut call.db, false)

@@ -22,6 +22,7 @@ mod load;
 mod options;
 mod rewrite;
 mod row;
+mod secrets;
 mod sentinel;
 mod shared;
 mod store;
@@ -40,6 +41,7 @@ pub use rewrite::{
     for_redis, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
 };
 pub use row::{Effect, Kind, Mutability, Setting};
+pub use secrets::{REDACTED, is_secret};
 pub use sentinel::{Monitor, SentinelLines};
 pub use shared::SharedSettings;
 pub use store::{Config, SetError, find, nearest};

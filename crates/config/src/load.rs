@@ -199,10 +199,14 @@ impl Loader<'_> {
         let files = (self.read)(path).map_err(fail)?;
         let bytes = files.into_iter().map(|(_, bytes)| bytes).next().unwrap_or_default();
         let mut secret = without_mark(&bytes).map_err(|error| fail(error.to_string()))?;
-        // Editors end the last line.
-        while let [rest @ .., b'\r' | b'\n'] = secret {
-            secret = rest;
-        }
+        // Blank lines around it are not part of it.
+        let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+        let text_end = secret.trim_ascii_end().len();
+        let end =
+            secret[text_end..].iter().position(is_break).map_or(secret.len(), |at| text_end + at);
+        let text_start = end - secret[..end].trim_ascii_start().len();
+        secret =
+            &secret[secret[..text_start].iter().rposition(is_break).map_or(0, |at| at + 1)..end];
         if secret.is_empty() {
             return Err(fail("the file is empty: it has to hold the secret".to_owned()));
         }

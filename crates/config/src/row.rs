@@ -91,7 +91,7 @@ pub struct Setting {
     pub mutability: Mutability,
     /// Whether it does something yet.
     pub effect: Effect,
-    /// Whether its value must not appear in logs.
+    /// Whether its value must not appear in logs, listings or the console.
     pub secret: bool,
     /// Whether `CONFIG GET` tells it only to those who ask for it by its whole name.
     pub hidden: bool,

@@ -149,7 +149,11 @@ impl Config {
                 Mutability::Protected if !protected_too => {
                     return refuse("can't set protected config");
                 }
-                _ if self.below.contains_key(row.name) && row.value(&self.settings) != *value => {
+                // The node passes a new secret on to the others.
+                _ if !row.secret
+                    && self.below.contains_key(row.name)
+                    && row.value(&self.settings) != *value =>
+                {
                     return refuse(
                         "all nodes of the cluster share it: see `slotward cluster config`",
                     );

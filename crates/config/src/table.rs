@@ -75,6 +75,8 @@ settings! {
     http_port: u16 = "http-port", "0" => row(PORT).own();
     /// Host names under which it is asked, beside addresses and names of private networks.
     http_hosts: Vec<String> = "http-hosts", "" => row(Words);
+    /// Whether `http-port` serves the console, beside metrics and health checks.
+    http_console: bool = "http-console", "yes" => row(Bool);
     /// Close a client's connection after this many idle seconds; 0 never does.
     timeout: u64 = "timeout", "0" => row(Int(0, INT));
     /// Seconds between TCP keepalive probes; 0 sends none.
@@ -155,7 +157,7 @@ settings! {
     /// Parameters of Diffie and Hellman; only their elliptic form is spoken, which needs none.
     tls_dh_params_file: String = "tls-dh-params-file", "" => row(Text).stored();
     /// Seconds between two looks whether the files have changed; 0 looks only at a `CONFIG SET`.
-    tls_auto_reload_interval: u64 = "tls-auto-reload-interval", "0" => row(Int(0, INT));
+    tls_auto_reload_interval: u64 = "tls-auto-reload-interval", "1" => row(Int(0, INT));
 
     // The process.
     /// Worker threads; 0 is three for every four cores.
@@ -276,6 +278,12 @@ settings! {
     // Who may do what.
     /// Password that clients give with AUTH.
     requirepass: Vec<u8> = "requirepass", "" => row(Text).own().secret().opens_when_empty();
+    /// Seconds after which an idle connection that has not authenticated is closed; 0 is never.
+    auth_timeout: u64 = "auth-timeout", "10" => row(Int(0, INT));
+    /// Secret with which nodes and sentinels join; empty uses `masterauth` and `requirepass`.
+    cluster_secret: Vec<u8> = "cluster-secret", "" => row(Text).secret();
+    /// Whether nodes and sentinels must authenticate to each other; `auto`: once all of them can.
+    cluster_auth: &'static str = "cluster-auth", "auto" => row(Choice(&["auto", "required", "optional"]));
     /// A user and its rules, one per line.
     user: Lines = "user", "" => row(Kind::Lines).at_start().secret();
     /// File with users and their rules.

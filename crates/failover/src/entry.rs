@@ -234,6 +234,7 @@ impl Entry {
     pub fn needs(&self) -> Features {
         match self {
             Entry::Promote { basis: Basis::Forced, .. } => Features::FORCED_PROMOTION,
+            Entry::SetCommon { kind: CommonKind::AuthKeys, .. } => Features::MEMBER_AUTH,
             Entry::PatchCommon { .. } => Features::COMMON_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
             _ => Features::NONE,

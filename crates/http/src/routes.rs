@@ -49,6 +49,11 @@ pub trait Site: Sized + Send + Sync + 'static {
     /// All that there is.
     fn routes(&self) -> &'static [Route<Self>];
 
+    /// Whether the console's routes are served.
+    fn has_console(&self) -> bool {
+        true
+    }
+
     /// Whether TLS is spoken.
     fn security(&self) -> Security;
 
@@ -80,12 +85,13 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
             "protected mode is on and no password is set: only this machine is served",
         ));
     }
-    let routes = site.routes();
+    let routes =
+        site.routes().iter().filter(|route| route.access != Access::Visitor || site.has_console());
     let leads = |route: &&Route<S>| match route.path.strip_suffix('*') {
         Some(beginning) => request.path.starts_with(beginning),
         None => route.path == request.path,
     };
-    let found = routes.iter().find(leads);
+    let found = routes.clone().find(leads);
     let takes_posts = found.is_some_and(|route| route.access == Access::Visitor);
     let allowed = if takes_posts { "GET, HEAD, POST" } else { "GET, HEAD" };
     if !allowed.split(", ").any(|method| request.method == method) {
@@ -93,7 +99,7 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
         return Err(Response::text(Status::METHOD_NOT_ALLOWED, &line).with("allow", allowed));
     }
     let Some(route) = found else {
-        let paths: Vec<&str> = routes.iter().map(|route| route.path).collect();
+        let paths: Vec<&str> = routes.map(|route| route.path).collect();
         let line = format!("nothing is here; there are {}", paths.join(" "));
         return Err(Response::text(Status::NOT_FOUND, &line));
     };

@@ -55,7 +55,7 @@ impl From<&FromNode> for wire::NodeMessage {
             FromNode::Says(ours::ToSentinel::Prepared(prepared)) => M::Prepared((*prepared).into()),
             FromNode::Says(ours::ToSentinel::Failover(request)) => M::Failover((*request).into()),
         };
-        wire::NodeMessage { message: Some(message), round_trip_ms: 0 }
+        wire::NodeMessage { message: Some(message), round_trip_ms: 0, auth: None }
     }
 }
 

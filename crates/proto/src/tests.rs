@@ -106,6 +106,7 @@ fn topology() -> Topology {
         functions: Common { version: 6, payload: vec![1, 2, 3] },
         users: Common { version: 7, payload: b"user default on".to_vec() },
         settings: Common { version: 8, payload: b"hz 20".to_vec() },
+        auth_keys: Common { version: 3, payload: vec![5] },
         indexes: Common { version: 9, payload: vec![4] },
         unmanaged: Unmanaged {
             claimed: ["a".to_owned()].into(),

@@ -261,6 +261,7 @@ impl From<&ours::Topology> for wire::Topology {
             functions: Some((&topology.functions).into()),
             users: Some((&topology.users).into()),
             settings: Some((&topology.settings).into()),
+            auth_keys: Some((&topology.auth_keys).into()),
             indexes: Some((&topology.indexes).into()),
             unmanaged: Some((&topology.unmanaged).into()),
             features_used: topology.features_used.0,
@@ -291,6 +292,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
             functions: topology.functions.map(Into::into).unwrap_or_default(),
             users: topology.users.map(Into::into).unwrap_or_default(),
             settings: topology.settings.map(Into::into).unwrap_or_default(),
+            auth_keys: topology.auth_keys.map(Into::into).unwrap_or_default(),
             indexes: topology.indexes.map(Into::into).unwrap_or_default(),
             unmanaged: topology.unmanaged.map(TryInto::try_into).transpose()?.unwrap_or_default(),
         })
@@ -356,6 +358,7 @@ impl From<ours::CommonKind> for wire::CommonKind {
             ours::CommonKind::Users => wire::CommonKind::Users,
             ours::CommonKind::Settings => wire::CommonKind::Settings,
             ours::CommonKind::Indexes => wire::CommonKind::Indexes,
+            ours::CommonKind::AuthKeys => wire::CommonKind::AuthKeys,
         }
     }
 }
@@ -367,6 +370,7 @@ pub(crate) fn common_kind(number: i32) -> Result<ours::CommonKind, InvalidMessag
         Ok(wire::CommonKind::Users) => Ok(ours::CommonKind::Users),
         Ok(wire::CommonKind::Settings) => Ok(ours::CommonKind::Settings),
         Ok(wire::CommonKind::Indexes) => Ok(ours::CommonKind::Indexes),
+        Ok(wire::CommonKind::AuthKeys) => Ok(ours::CommonKind::AuthKeys),
         _ => Err(InvalidMessage::Invalid("what is to be common")),
     }
 }

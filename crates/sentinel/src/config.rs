@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use slotward_auth::{Connector, Keyring};
 use slotward_cluster::{InvalidTiming, Timing};
 use slotward_config::Settings;
 use slotward_tls::Tls;
@@ -169,6 +170,8 @@ pub struct SentinelConfig {
     pub announce_to: slotward_config::ClientHosts,
     /// TLS, if anything uses it.
     pub security: Option<Security>,
+    /// The keys for member authentication. A sentinel inside a node shares those of the node.
+    pub keyring: Arc<Keyring>,
     /// Most RESP clients at once.
     pub clients_max: usize,
     /// Milliseconds between heartbeats of the group's leader.
@@ -200,6 +203,7 @@ impl Default for SentinelConfig {
             announce: None,
             announce_to: slotward_config::ClientHosts::default(),
             security: None,
+            keyring: Arc::default(),
             clients_max: 10_000,
             raft_heartbeat_ms: 50,
             raft_election_ms: (150, 300),
@@ -362,6 +366,11 @@ impl SentinelConfig {
             .as_ref()
             .filter(|security| security.links)
             .map(|security| security.tls.clone())
+    }
+
+    /// How gRPC connections are secured.
+    pub(crate) fn connector(&self) -> Connector {
+        Connector { tls: self.links_tls(), keyring: Arc::clone(&self.keyring) }
     }
 
     /// The port for clients that speak TLS, if there is one.

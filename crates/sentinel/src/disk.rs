@@ -16,7 +16,7 @@ const VERSION: u32 = 1;
 /// Replaces the file `name` in `dir` by one that holds `bytes`. When this returns, a crash at any
 /// moment leaves the old content or the new one, never a mixture.
 pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    slotward_system::replace(&dir.join(name), bytes)
+    slotward_system::replace_private(&dir.join(name), bytes)
 }
 
 /// The same for what may be lost with the machine, though not with the process.

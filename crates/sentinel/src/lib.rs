@@ -14,6 +14,7 @@
 //! before it is voted; a group is decided once, by more than half of its sentinels, and a sentinel
 //! belongs to one group for ever.
 
+mod auth;
 mod config;
 mod control;
 mod discovery;

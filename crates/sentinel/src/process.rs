@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::auth::Authenticator;
 use crate::config::{InvalidConfig, SentinelAddress, SentinelConfig};
 use crate::control::{self, Control, ControlService, Peers, Revocations, RevocationsError, Watch};
 use crate::discovery::Discovery;
@@ -146,22 +147,8 @@ impl Sentinel {
     ) -> Result<Sentinel, SentinelError> {
         let address = config.check()?;
         let config = within_limits(config);
-        let plain = config.tls_port() != Some(config.port) && config.hosted.is_none();
-        let resp_listener =
-            if plain { listen(&config, config.port, "the setting 'port'")? } else { Vec::new() };
-        let tls_listener = match config.tls_port() {
-            Some(port) => listen(&config, port, "the setting 'tls-port'")?,
-            None => Vec::new(),
-        };
-        let http_listener = match config.settings.settings().http_port {
-            0 => Vec::new(),
-            port => listen(&config, port, "the setting 'http-port'")?,
-        };
-        let setting = match config.hosted {
-            Some(_) => "the setting 'cluster-port', by default port + 10000",
-            None => "the setting 'grpc-port', by default port + 1000",
-        };
-        let grpc_listener = listen(&config, config.grpc_port(&address), setting)?;
+        let [resp_listener, tls_listener, http_listener, grpc_listener] =
+            open_ports(&config, &address)?;
         let (lock, id, me) = open_dir(&config, &address)?;
         name_log(&config, &me);
         tracing::info!(id = %me.id, resp = %me.resp, grpc = %me.grpc, "starts as a sentinel");
@@ -172,14 +159,21 @@ impl Sentinel {
         let (applied, applied_queue) = mpsc::unbounded_channel();
         let group_config = group_config(&config, &address, me.clone(), snapshot_every);
         let failure = Failure::new();
-        let group_failure = failure.clone();
+        let auth = Authenticator::open(&config)
+            .map_err(|source| SentinelError::Dir { path: config.dir.clone(), source })?;
+        let (group_failure, group_auth) = (failure.clone(), Arc::clone(&auth));
         let (group, topology) = raft.run(async move {
-            let applied = Arc::new(move |topology| drop(applied.send(topology)));
+            let applied = Arc::new(move |topology| {
+                group_auth.on_topology(&topology);
+                drop(applied.send(topology));
+            });
             Group::start(group_config, applied, group_failure).await
         })?;
-        let peers = Peers::new(config.links_tls());
+        auth.on_start(&topology);
+        let peers = Peers::new(config.connector());
         let revocations = Revocations::open(&config.dir, handle.clone(), failure.clone())?;
         let watch = Watch {
+            auth: Arc::clone(&auth),
             control: handle.clone(),
             group: group.clone(),
             peers: peers.clone(),
@@ -200,8 +194,10 @@ impl Sentinel {
             watched: watched.clone(),
         };
         control.handle.spawn(discovery.run());
-        let service = ControlService::new(handle.clone(), group.clone(), peers.clone(), me.clone());
-        control.handle.spawn(serve_grpc(grpc_listener, config.links_tls(), group.clone(), service));
+        control.handle.spawn(Arc::clone(&auth).run(group.clone(), watched.clone()));
+        let guard = Arc::clone(&auth.listener);
+        let service = ControlService::new(handle.clone(), group.clone(), peers.clone(), auth);
+        control.handle.spawn(serve_grpc(grpc_listener, guard, group.clone(), service));
         let server = Arc::new(Server::new(&config, me, handle, watched)?);
         resp.handle.spawn(resp_listen(resp_listener, None, Arc::clone(&server)));
         let tls = config.security.as_ref().map(|security| security.tls.clone());
@@ -269,6 +265,30 @@ impl Sentinel {
     pub(crate) fn has_failed(&self) -> bool {
         self.failure.is_reported()
     }
+}
+
+/// The listeners for RESP, RESP over TLS, HTTP and gRPC.
+fn open_ports(
+    config: &SentinelConfig,
+    address: &SentinelAddress,
+) -> Result<[Vec<std::net::TcpListener>; 4], SentinelError> {
+    let plain = config.tls_port() != Some(config.port) && config.hosted.is_none();
+    let resp_listener =
+        if plain { listen(config, config.port, "the setting 'port'")? } else { Vec::new() };
+    let tls_listener = match config.tls_port() {
+        Some(port) => listen(config, port, "the setting 'tls-port'")?,
+        None => Vec::new(),
+    };
+    let http_listener = match config.settings.settings().http_port {
+        0 => Vec::new(),
+        port => listen(config, port, "the setting 'http-port'")?,
+    };
+    let setting = match config.hosted {
+        Some(_) => "the setting 'cluster-port', by default port + 10000",
+        None => "the setting 'grpc-port', by default port + 1000",
+    };
+    let grpc_listener = listen(config, config.grpc_port(address), setting)?;
+    Ok([resp_listener, tls_listener, http_listener, grpc_listener])
 }
 
 /// Lines of the log say which sentinel writes them. One inside a node leaves that to the node.
@@ -340,7 +360,7 @@ fn group_config(
         dir: raft_dir(&config.dir),
         peers,
         seeds: config.seeds.iter().map(SentinelAddress::grpc).collect(),
-        tls: config.links_tls(),
+        connector: config.connector(),
         open: config.is_open(),
         hosted: config.hosted,
         meets: !config.monitors.is_empty(),
@@ -363,6 +383,9 @@ fn open_dir(
     let dir = &config.dir;
     let unusable = |source| SentinelError::Dir { path: dir.to_owned(), source };
     std::fs::create_dir_all(raft_dir(dir)).map_err(unusable)?;
+    // Version 0.2 created these with the umask. The log has shared settings and the users' hashes.
+    slotward_system::make_private(&raft_dir(dir));
+    slotward_system::make_private(&dir.join(watched::FOR_REDIS));
     let lock = File::create(dir.join(LOCK_FILE)).map_err(unusable)?;
     match lock.try_lock() {
         Ok(()) => {}
@@ -461,7 +484,7 @@ async fn resp_listen(
 
 async fn serve_grpc(
     listeners: Vec<std::net::TcpListener>,
-    tls: Option<Arc<Tls>>,
+    guard: Arc<slotward_auth::Listener>,
     group: Group,
     service: ControlService,
 ) {
@@ -480,7 +503,7 @@ async fn serve_grpc(
         let control =
             ControlServer::new(service.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = tonic::transport::Server::builder().add_service(raft).add_service(control);
-        let incoming = slotward_tls::incoming(tls.clone(), listener);
+        let incoming = Arc::clone(&guard).incoming(listener);
         serving.spawn(async move {
             if let Err(error) = server.serve_with_incoming(incoming).await {
                 tracing::error!("no longer serves nodes and sentinels: {error}");

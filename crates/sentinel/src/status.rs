@@ -9,6 +9,7 @@
 //!   "slots_assigned": 16384,
 //!   "quorum": bool,             it hears a leader and a majority of the voters
 //!   "features": ["open-slots"], what all sentinels support
+//!   "authentication": "enforced" | "pending" | "protected-mode" | "open",   of its gRPC port
 //!   "term": 5,                  Raft term
 //!   "leader": "127.0.0.1:26379" or null,
 //!   "me": "127.0.0.1:26380",    the sentinel that answers
@@ -71,6 +72,7 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "slots_assigned": topology.slots_assigned(),
         "quorum": view.can_decide(),
         "features": view.features.names(),
+        "authentication": view.authentication,
         "term": view.group.term,
         "leader": leader.map(|leader| &leader.resp),
         "me": me.resp,

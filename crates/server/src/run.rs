@@ -60,10 +60,7 @@ pub fn run(
         host,
         ..origin(config, workers)?
     })?;
-    announce(&node);
-    // Why it cannot be is in the log; the server works without.
-    let _ = settings::set_oom_score(&settings, true);
-    memory::start(settings.jemalloc_bg_thread);
+    prepare(&node, &settings)?;
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
@@ -100,6 +97,17 @@ pub fn run(
     Ok(())
 }
 
+/// What comes before the workers start.
+fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
+    announce(node);
+    slotward_system::make_private(Path::new(&settings.aclfile));
+    node.load_keys()?;
+    // Why it cannot be is in the log; the server works without.
+    let _ = settings::set_oom_score(settings, true);
+    memory::start(settings.jemalloc_bg_thread);
+    Ok(())
+}
+
 /// Loads these files of an append-only log as a start does, into a node that opens no port and writes nothing.
 ///
 /// # Errors
@@ -132,6 +140,7 @@ fn origin(config: Config, workers: usize) -> anyhow::Result<Origin> {
 /// Starts the background tasks of the workers.
 fn start_tasks(node: &Node, settings: &Settings) {
     node.spawn_on(0, timers::run);
+    node.spawn_on(0, |worker| acl::share_password(worker.node.clone()));
     node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));
     (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, expiry::run));
     if !settings.recovery_password.is_empty() {

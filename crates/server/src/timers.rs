@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use slotward_keyspace::ExpiryPolicy;
 
+use crate::connections::unauthenticated::Unauthenticated;
 use crate::durability::aof;
 use crate::durability::saves;
 use crate::execution::blocking;
@@ -29,7 +30,7 @@ const NOTICE_TICKS: u64 = 50;
 pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticker = tokio::time::interval(PERIOD);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut last_seen = 0;
+    let (mut last_seen, mut unauthenticated) = (0, Unauthenticated::default());
     let mut ticks = 0u64;
     worker.node.stats.on_main_thread();
     loop {
@@ -59,14 +60,14 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks.is_multiple_of(10) || node.live.load().client_memory_max.is_some() {
             node.evict_clients();
         }
-        look_at_clients(node, &mut last_seen);
+        look_at_clients(node, &mut last_seen, &mut unauthenticated);
+        maintain_security(node);
         saves::tick(node);
         aof::tick(node);
         node.in_sync.tick();
         if ticks.is_multiple_of(10) {
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
-            node.security.tick(&node.live.load().settings);
             search::drop_unused(node).await;
         }
         if ticks.is_multiple_of(NOTICE_TICKS) {
@@ -91,6 +92,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     }
 }
 
+fn maintain_security(node: &Node) {
+    node.security.tick(&node.live.load().settings);
+    node.update_credentials();
+    node.security.keyring.maintain();
+}
+
 /// Has the log say what is wrong for clients.
 fn notice(node: &Node) {
     let end = node.replication.offset().0;
@@ -103,13 +110,21 @@ fn notice(node: &Node) {
 }
 
 /// Looks after some of the connections, and after all of them within a second.
-fn look_at_clients(node: &Node, last_seen: &mut u64) {
+fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unauthenticated) {
     let live = node.live.load();
     let share = node.clients.count() / 10 + 1;
     for client in node.clients.next(last_seen, share) {
         client_eviction::check(&node.stats, &client, &live.settings);
         close_if_idle(&client, live.settings.timeout);
+        if client.account.load().is_none()
+            && !client.is(mark::MASTER)
+            && node.acl.newcomer().is_none()
+        {
+            close_if_idle(&client, live.settings.auth_timeout);
+            unauthenticated.add(client);
+        }
     }
+    unauthenticated.limit(node);
 }
 
 /// Ends a connection that has been silent for longer than `timeout`.

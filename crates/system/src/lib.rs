@@ -21,7 +21,9 @@ pub use keepalive::set_keepalive;
 pub use log::{LogContext, LogFormat, log_context, log_format, set_log_context, set_log_format};
 pub use pid_file::PidFile;
 pub use random::{fill_random, random_bytes};
-pub use replace::{follow, is_at, remove_remains, replace, sync_folder};
+pub use replace::{
+    follow, is_at, make_private, remove_remains, replace, replace_private, sync_folder,
+};
 
 /// Bytes of a page of memory: 4, 16 or 64 KiB, as the kernel was built.
 pub fn page_bytes() -> u64 {

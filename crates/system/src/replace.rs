@@ -35,8 +35,37 @@ const ORDINARY: u32 = 0o666;
 /// # Errors
 /// When the disk fails, or the file may not be written. The old content is there then.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_or_create(path, bytes, ORDINARY)
+}
+
+/// The same for content with secrets: only the owner can read the file.
+///
+/// # Errors
+/// As for [`replace`].
+pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    make_private(path);
+    replace_or_create(path, bytes, SECRET)
+}
+
+/// Removes the permissions of group and others from a file, or from all files in a folder.
+///
+/// A file that another user owns or that is mounted read-only stays as it is.
+pub fn make_private(path: &Path) {
+    let Ok(file) = fs::metadata(path) else { return };
+    if file.is_dir() {
+        let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+        entries.filter(|path| path.is_file()).for_each(|path| make_private(&path));
+    } else if file.is_file()
+        && file.mode() & 0o077 != 0
+        && file.uid() == rustix::process::geteuid().as_raw()
+    {
+        let _read_only = fs::set_permissions(path, Permissions::from_mode(file.mode() & 0o700));
+    }
+}
+
+fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
     let path = follow(path)?;
-    match replace_whole(&path, bytes) {
+    match replace_whole(&path, bytes, new_mode) {
         Err(error) if is_about_the_folder(&error) && path.exists() => {
             write_over(&path, &mut &bytes[..], bytes.len() as u64)
         }
@@ -93,10 +122,10 @@ pub(crate) fn take_place(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn replace_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn replace_whole(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
     let temporary = temporary_of(path);
     // Held until the end: its lock says that somebody is at work.
-    let mut file = begin(&temporary, if path.exists() { SECRET } else { ORDINARY })?;
+    let mut file = begin(&temporary, if path.exists() { SECRET } else { new_mode })?;
     let replaced = file
         .write_all(bytes)
         .and_then(|()| file.sync_all())

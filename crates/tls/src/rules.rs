@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
@@ -38,6 +39,8 @@ impl From<String> for TlsError {
 pub struct Rules {
     /// For those who connect to us.
     pub server: Arc<ServerConfig>,
+    /// For nodes and sentinels that connect to the gRPC port.
+    pub(crate) members: Option<Arc<ServerConfig>>,
     /// For those to whom we connect.
     pub client: Arc<ClientConfig>,
     /// When the first of our certificates ends, in seconds since 1970.
@@ -110,9 +113,25 @@ impl Rules {
         }
         let ends = [Some(&own), as_client.as_ref()].into_iter().flatten().flat_map(|it| &it.cert);
         let ends = ends.filter_map(|one| Certificate::parse(one).map(|one| one.not_after));
+        let clients = match anchors.clone() {
+            Some(anchors) if settings.tls_auth_clients != "no" => {
+                Clients::new(anchors, provider.clone(), settings.tls_auth_clients == "yes")?
+            }
+            _ => WebPkiClientVerifier::no_client_auth(),
+        };
+        let members = anchors.clone().map(|anchors| {
+            server(
+                settings,
+                &provider,
+                &versions,
+                own.clone(),
+                Clients::members(anchors, provider.clone())?,
+            )
+        });
         Ok(Rules {
+            members: members.transpose()?,
             expires: ends.min().unwrap_or(u64::MAX),
-            server: server(settings, &provider, &versions, own.clone(), anchors.clone())?,
+            server: server(settings, &provider, &versions, own.clone(), clients)?,
             client: client(&provider, &versions, Some(as_client.unwrap_or(own)), anchors)?,
         })
     }
@@ -208,14 +227,8 @@ fn server(
     provider: &Arc<CryptoProvider>,
     versions: &Versions,
     own: Arc<CertifiedKey>,
-    anchors: Option<Arc<Anchors>>,
+    clients: Arc<dyn ClientCertVerifier>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
-    let clients = match anchors {
-        Some(anchors) if settings.tls_auth_clients != "no" => {
-            Clients::new(anchors, provider.clone(), settings.tls_auth_clients == "yes")?
-        }
-        _ => WebPkiClientVerifier::no_client_auth(),
-    };
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)?
         .with_client_cert_verifier(clients)

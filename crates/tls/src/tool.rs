@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
+use crate::certificate::Certificate;
 use crate::rules::{TlsError, anchors, client, identity};
 use crate::session::server_name;
 use crate::suites;
+use crate::trust::Anyone;
 use crate::wire::{Wire, connect_with};
 
 /// What `redis-cli --tls` takes; an empty text is an option that was not given.
@@ -56,6 +58,21 @@ impl Tool {
     /// When nobody answers, or not as the options want it.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
         connect_with(Some(self.0.clone()), host, port).await
+    }
+
+    /// When the chain that the server presents expires, in seconds since 1970. It is read even if it is not trusted.
+    pub fn served_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
+        let mut config = ClientConfig::clone(&self.0);
+        let algorithms = config.crypto_provider().signature_verification_algorithms;
+        config.dangerous().set_certificate_verifier(Arc::new(Anyone(algorithms)));
+        config.resumption = rustls::client::Resumption::disabled();
+        let mut session = ClientConnection::new(Arc::new(config), server_name(host)).ok()?;
+        while session.is_handshaking() && session.complete_io(&mut stream).is_ok() {}
+        session
+            .peer_certificates()?
+            .iter()
+            .filter_map(|one| Some(Certificate::parse(one)?.not_after))
+            .min()
     }
 
     /// Speaks TLS over this connection, within its time limits.

@@ -127,11 +127,13 @@ macro_rules! judge_signatures {
 }
 
 /// Judges the certificates of clients.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Clients {
     anchors: Arc<Anchors>,
     webpki: Arc<dyn ClientCertVerifier>,
     required: bool,
+    /// Accepts certificates that are issued for servers only.
+    servers: Option<Arc<Servers>>,
 }
 
 impl Clients {
@@ -143,7 +145,19 @@ impl Clients {
         let webpki =
             WebPkiClientVerifier::builder_with_provider(anchors.roots.clone(), provider).build();
         let webpki = webpki.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(Clients { anchors, webpki, required }))
+        Ok(Arc::new(Clients { anchors, webpki, required, servers: None }))
+    }
+
+    /// For nodes and sentinels. With `tls-auth-clients no` they may have no certificate for the client role.
+    pub(crate) fn members(
+        anchors: Arc<Anchors>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Arc<Clients>, Error> {
+        let servers = Some(Servers::new(anchors.clone(), provider.clone())?);
+        Ok(Arc::new(Clients {
+            servers,
+            ..Arc::unwrap_or_clone(Clients::new(anchors, provider, true)?)
+        }))
     }
 }
 
@@ -164,7 +178,19 @@ impl ClientCertVerifier for Clients {
     ) -> Result<ClientCertVerified, Error> {
         match self.anchors.judge(end_entity, now) {
             Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
-            None => self.webpki.verify_client_cert(end_entity, intermediates, now),
+            None => {
+                self.webpki.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
+                    let any_name = crate::session::server_name("localhost");
+                    self.servers.as_ref().ok_or(error)?.verify_server_cert(
+                        end_entity,
+                        intermediates,
+                        &any_name,
+                        &[],
+                        now,
+                    )?;
+                    Ok(ClientCertVerified::assertion())
+                })
+            }
         }
     }
 

@@ -1,26 +1,19 @@
 //! Secured connections as streams like any other: for gRPC, and for a sentinel's clients.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::{Service, http::Uri};
-use tonic::transport::server::Connected;
 
 use crate::certificate;
-use crate::handshakes::Handshakes;
 use crate::rules::Tls;
 use crate::session::server_name;
 
@@ -83,11 +76,6 @@ impl AsyncWrite for Wire {
     }
 }
 
-impl Connected for Wire {
-    type ConnectInfo = ();
-    fn connect_info(&self) {}
-}
-
 impl Wire {
     /// The socket below.
     pub fn socket(&self) -> &TcpStream {
@@ -95,6 +83,24 @@ impl Wire {
             Wire::Plain(stream) => stream,
             Wire::Secured(stream) => stream.get_ref().0,
         }
+    }
+
+    /// A value that only the two ends of this TLS session know (RFC 9266). Empty without TLS.
+    ///
+    /// # Errors
+    /// When the TLS handshake is not complete.
+    pub fn channel_binding(&self) -> io::Result<Vec<u8>> {
+        const LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+        let Wire::Secured(stream) = self else { return Ok(Vec::new()) };
+        let exported = match &**stream {
+            TlsStream::Client(end) => {
+                end.get_ref().1.export_keying_material(vec![0; 32], LABEL, Some(&[]))
+            }
+            TlsStream::Server(end) => {
+                end.get_ref().1.export_keying_material(vec![0; 32], LABEL, Some(&[]))
+            }
+        };
+        exported.map_err(io::Error::other)
     }
 
     /// The name in the certificate that the peer has shown.
@@ -110,7 +116,20 @@ impl Wire {
 /// When the peer does not, or not in time.
 pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
     let rules = tls.rules().ok_or_else(|| io::Error::other("no TLS is configured"))?;
-    let accepting = TlsAcceptor::from(rules.server.clone()).accept(stream);
+    accept_with(rules.server.clone(), stream).await
+}
+
+/// The same for a node or a sentinel, which must show a certificate whatever `tls-auth-clients` says.
+///
+/// # Errors
+/// As for [`accept`].
+pub async fn accept_member(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
+    let config = tls.rules().and_then(|rules| rules.members.clone());
+    accept_with(config.ok_or_else(|| io::Error::other("no TLS is configured"))?, stream).await
+}
+
+async fn accept_with(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result<Wire> {
+    let accepting = TlsAcceptor::from(config).accept(stream);
     let stream = timeout(HANDSHAKE_TIMEOUT, accepting).await??;
     Ok(Wire::Secured(Box::new(stream.into())))
 }
@@ -153,64 +172,4 @@ async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
         }
     }
     Err(io::ErrorKind::TimedOut.into())
-}
-
-/// What comes in on a listener, with hands shaken. Those who do not shake them hold up nobody.
-pub fn incoming(tls: Option<Arc<Tls>>, listener: TcpListener) -> ReceiverStream<io::Result<Wire>> {
-    let (to, wires) = mpsc::channel(1);
-    tokio::spawn(async move {
-        let mut handshakes = Handshakes::default();
-        loop {
-            handshakes.make_way().await;
-            let stream = tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => stream,
-                    Err(error) => {
-                        tracing::warn!("cannot accept a connection: {error}");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                        continue;
-                    }
-                },
-                () = to.closed() => return,
-            };
-            let (to, tls) = (to.clone(), tls.clone());
-            let shaking = tokio::spawn(async move {
-                let wire = match (stream.set_nodelay(true), tls) {
-                    (Err(error), _) => Err(error),
-                    (Ok(()), Some(tls)) => accept(&tls, stream).await,
-                    (Ok(()), None) => Ok(Wire::Plain(stream)),
-                };
-                match wire {
-                    // An error says that nobody serves any more.
-                    Ok(wire) => drop(to.send(Ok(wire)).await),
-                    Err(error) => tracing::debug!("a connection did not come about: {error}"),
-                }
-            });
-            handshakes.add(shaking.abort_handle());
-        }
-    });
-    ReceiverStream::new(wires)
-}
-
-/// Connects the channels of gRPC, secured by these rules if there are any.
-#[derive(Debug, Clone)]
-pub struct Connector(pub Option<Arc<Tls>>);
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Wire>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Wire>>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let tls = self.0.clone();
-        Box::pin(async move {
-            let port = to.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
-            let host = to.host().unwrap_or_default();
-            Ok(TokioIo::new(connect(tls.as_deref(), host, port).await?))
-        })
-    }
 }

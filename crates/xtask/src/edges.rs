@@ -50,9 +50,10 @@ pub(crate) const CRATES: &[Crate] = &[
     shell("uring", &[]),
     shell("system", &["persist"]),
     shell("tls", &["config"]),
+    shell("auth", &["system", "tls"]),
     shell("http", &["system", "tls"]),
     shell("client", &["resp", "tls"]),
-    shell("console", &["types", "resp", "system", "tls", "http", "client"]),
+    shell("console", &["types", "resp", "config", "system", "tls", "http", "client"]),
     shell(
         "server",
         &[
@@ -76,6 +77,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "uring",
             "system",
             "tls",
+            "auth",
             "http",
             "client",
             "console",
@@ -85,7 +87,7 @@ pub(crate) const CRATES: &[Crate] = &[
         "sentinel",
         &[
             "types", "resp", "config", "commands", "acl", "cluster", "failover", "monitor",
-            "metrics", "proto", "system", "tls", "client", "http", "console",
+            "metrics", "proto", "system", "tls", "auth", "client", "http", "console",
         ],
     ),
     shell(

@@ -38,6 +38,7 @@ pub(crate) fn ci() -> Result<(), String> {
     step("tidy", tidy::tidy)?;
     step("ruff and shellcheck", scripts)?;
     step("the console's page", page)?;
+    step("licences, bans and sources", dependencies)?;
     step("no plants in the product", no_plants)?;
     step("clippy refuses", clippy_refuses)?;
     step("clippy and unit tests", unit_tests)?;
@@ -54,6 +55,13 @@ fn scripts() -> Result<(), String> {
         shellcheck.args(files(folder, &[".sh"])?.iter().map(|file| &file.path));
     }
     finish(shellcheck)
+}
+
+/// Checks the dependencies against `deny.toml`.
+fn dependencies() -> Result<(), String> {
+    let mut deny = Command::new(root().join(".venv/deny/bin/cargo-deny"));
+    deny.args(["--locked", "check", "licenses", "bans", "sources"]);
+    finish(deny)
 }
 
 /// The page that the console serves: its types, a linter, and whether its libraries are as their makers published them.

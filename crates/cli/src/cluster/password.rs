@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use slotward_resp::Value;
 
 use super::progress::Progress;
-use super::status::SentinelOptions;
+use super::status::{Report, SentinelOptions};
 use crate::access::{Access, field};
 use crate::client::{Client, ClientError, any_bytes};
 use crate::stop;
@@ -24,6 +24,7 @@ use crate::stop;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// After what time a node is told itself: those with sentinels hear of it from them.
 const TELL_AFTER: Duration = Duration::from_secs(2);
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT: &str = "default";
 
 /// The options of `password`.
@@ -54,6 +55,13 @@ pub(crate) struct Password {
 /// Gives a user another password.
 pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()> {
     stop::listen()?;
+    let new = match &options.new_pass {
+        Some(new) => new.clone(),
+        None => ask()?,
+    };
+    ensure!(!new.is_empty(), "the new password is empty");
+    let is_own = access.identity().0.unwrap_or(DEFAULT) == options.name;
+    let access = &access.with_fallback(is_own.then_some(&new));
     let nodes = access.seen_nodes()?;
     let (mut first, _) = access.any()?;
     let known = first.call(&["ACL", "GETUSER", &options.name])?;
@@ -62,11 +70,6 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
         "there is no user '{}'",
         options.name
     );
-    let new = match &options.new_pass {
-        Some(new) => new.clone(),
-        None => ask()?,
-    };
-    ensure!(!new.is_empty(), "the new password is empty");
     let change = Change {
         access,
         name: &options.name,
@@ -111,37 +114,78 @@ struct Change<'c> {
 
 impl Change<'_> {
     fn begin(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
+        // A user without a password accepts the new one already, and will accept nothing else.
+        let is_first = self.takes_any_password(&mut self.access.any()?.0)?;
+        if is_first {
+            self.update_logins(nodes, sentinels)?;
+            self.add_password(nodes)?;
+        } else {
+            self.add_password(nodes)?;
+            self.update_logins(nodes, sentinels)?;
+        }
+        for node in nodes {
+            self.keep(node, &mut self.access.connect(node)?);
+        }
+        self.wait_for_enforcement()?;
+        self.progress.finish(&match is_first {
+            true => format!("'{}' needs the password from now on.", self.name),
+            false => format!(
+                "'{}' may log in with the old password and the new one. When all clients have the new one, end the \
+                 others: slotward cluster password {0} --end-old",
+                self.name
+            ),
+        });
+        Ok(())
+    }
+
+    fn takes_any_password(&self, client: &mut Client) -> Result<bool, ClientError> {
+        Ok(self.user_field(client, "flags")?.iter().any(|flag| flag == "nopass"))
+    }
+
+    fn add_password(&self, nodes: &[String]) -> anyhow::Result<()> {
         let more = format!(">{}", self.new);
         for node in nodes {
             self.until(node, &["ACL", "SETUSER", self.name, &more], |client| {
                 Ok(self.passwords(client)?.contains(&self.digest()))
             })?;
-            self.progress.done(&format!("{node} takes the new password, and the old one"));
+            self.progress.done(&format!("{node} accepts the new password"));
         }
+        Ok(())
+    }
+
+    /// Has nodes and sentinels log in with the new password, if they do so as this user.
+    fn update_logins(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
             if logs_in_as(&mut client)? == self.name {
                 // Shared by all nodes, if sentinels keep what they share: then a restart does not bring the old one back.
-                let shared = client.call(&["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new]);
-                let command = match shared {
-                    Ok(_) => ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new].to_vec(),
-                    Err(_) => ["CONFIG", "SET", "masterauth", self.new].to_vec(),
-                };
-                self.until(
-                    node,
-                    &command,
-                    |client| Ok(setting(client, "masterauth")? == self.new),
-                )?;
+                let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new];
+                let own = ["CONFIG", "SET", "masterauth", self.new];
+                let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
+                self.until(node, command, |client| Ok(setting(client, "masterauth")? == self.new))?;
             }
-            self.keep(node, &mut client);
             self.progress.done(&format!("{node} logs in to others with the new password"));
         }
-        self.tell_sentinels(nodes, sentinels)?;
-        self.progress.finish(&format!(
-            "'{}' may log in with the old password and the new one. When all clients have the new one, end the others: \
-             slotward cluster password {0} --end-old",
-            self.name
-        ));
+        self.tell_sentinels(nodes, sentinels)
+    }
+
+    /// A first password also closes the sentinels' gRPC ports, a moment later.
+    fn wait_for_enforcement(&self) -> anyhow::Result<()> {
+        let (mut client, begun) = (self.access.any()?.0, Instant::now());
+        while self.name == DEFAULT
+            && let Ok(status) = client.text(&["SLOTWARD", "STATUS"])
+        {
+            let report: Report = serde_json::from_str(&status).unwrap_or_default();
+            if report.authentication.is_empty() || report.authentication == "enforced" {
+                break;
+            }
+            if begun.elapsed() > ENFORCEMENT_TIMEOUT {
+                self.progress.note("Warning: the gRPC ports are still open. `slotward cluster doctor` says what to do");
+                break;
+            }
+            stop::check()?;
+            thread::sleep(LOOK_AGAIN);
+        }
         Ok(())
     }
 
@@ -165,18 +209,11 @@ impl Change<'_> {
             self.until(node, &["ACL", "SETUSER", self.name, "resetpass", &only], |client| {
                 Ok(self.passwords(client)? == [self.digest()])
             })?;
-            self.keep(node, &mut self.with_new().connect(node)?);
+            self.keep(node, &mut self.access.connect(node)?);
             self.progress.done(&format!("{node} takes no other password"));
         }
         self.progress.finish(&format!("'{}' has one password.", self.name));
         Ok(())
-    }
-
-    /// Whoever speaks with the password that is about to end goes on with the new one.
-    fn with_new(&self) -> Access {
-        let (user, _) = self.access.identity();
-        let is_own = user.unwrap_or(DEFAULT) == self.name;
-        self.access.with_password(is_own.then_some(self.new))
     }
 
     /// Waits until something holds at a node, and asks the node for it: at once if nobody else was asked before, later if
@@ -187,9 +224,7 @@ impl Change<'_> {
         command: &[&str],
         holds: impl Fn(&mut Client) -> Result<bool, ClientError>,
     ) -> anyhow::Result<()> {
-        let access = self.with_new();
-        let connect = || self.access.connect(node).or_else(|_| access.connect(node));
-        let mut client = connect()?;
+        let mut client = self.access.connect(node)?;
         let mut asked: Option<Instant> = None;
         loop {
             stop::check()?;
@@ -211,10 +246,14 @@ impl Change<'_> {
 
     /// The digests of the user's passwords at a node; a user that needs none has none.
     fn passwords(&self, client: &mut Client) -> Result<Vec<String>, ClientError> {
+        self.user_field(client, "passwords")
+    }
+
+    fn user_field(&self, client: &mut Client, name: &str) -> Result<Vec<String>, ClientError> {
         let user = client.call(&["ACL", "GETUSER", self.name])?;
         let mut pairs = user.as_array().unwrap_or_default().chunks_exact(2);
-        let passwords = pairs.find(|pair| pair[0].as_str() == Some("passwords"));
-        let all = passwords.and_then(|pair| pair[1].as_array()).unwrap_or_default();
+        let field = pairs.find(|pair| pair[0].as_str() == Some(name));
+        let all = field.and_then(|pair| pair[1].as_array()).unwrap_or_default();
         Ok(all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect())
     }
 
@@ -256,11 +295,15 @@ impl Change<'_> {
                     continue;
                 };
                 if nodes.contains(&format!("{host}:{port}")) {
-                    let mut command = vec!["SENTINEL", "SET", name, "auth-pass", self.new];
-                    if self.name != DEFAULT {
-                        command.extend(["auth-user", self.name]);
-                    }
-                    client.call(&command)?;
+                    client.call(&[
+                        "SENTINEL",
+                        "SET",
+                        name,
+                        "auth-pass",
+                        self.new,
+                        "auth-user",
+                        self.name,
+                    ])?;
                     self.progress
                         .note(&format!("{sentinel} logs in at {name} with the new password"));
                 }

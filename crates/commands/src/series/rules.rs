@@ -6,7 +6,7 @@ use super::range::{AGGREGATOR, aggregation};
 use super::ties;
 use super::{ABSENT, WRITE, WRONG_TYPE, series_command};
 use crate::arg::Arg;
-use crate::call::Call;
+use crate::call::{Call, Indirect};
 use crate::command::{Arity, Command, Flags};
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -74,6 +74,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
         ));
     }
     call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    call.check_access(Indirect::Read(source.bytes))?;
     let Ok(ties_of_source) = ties::ties(call, &source) else { return Ok(()) };
     // Rules do not follow each other, and a series has one source.
     refuse_if(

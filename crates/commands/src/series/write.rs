@@ -13,7 +13,7 @@ use super::{
     sample_value, series_command,
 };
 use crate::arg::Arg;
-use crate::call::Call;
+use crate::call::{Call, Indirect};
 use crate::command::{Arity, Command, Flags};
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -217,6 +217,12 @@ fn add_sample(
 ) -> Result<u64, NotAdded> {
     let found = call.db.series_mut(key).map_err(|_| NotAdded::Error(NOT_SERIES))?;
     let series = found.ok_or(NotAdded::Absent)?;
+    // Each sample counts towards the open bucket of every rule.
+    let is_denied = |dest| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
+    if series.rules().iter().any(|rule| is_denied(&rule.dest)) {
+        call.db.unchanged();
+        return Err(NotAdded::Error(CmdError::text("NOPERM No permissions to access a key")));
+    }
     if sample.time < series.oldest_valid() {
         call.db.unchanged();
         let old = "ERR TSDB: Timestamp is older than retention";
@@ -433,6 +439,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         ));
     }
     let Ok(ties) = ties::ties(call, &key) else { return Ok(()) };
+    ties.dests.iter().try_for_each(|dest| call.check_access(Indirect::Write(dest)))?;
     let series = call.db.series_mut(&key).ok().flatten().expect("it was there a moment ago");
     let removed = series.remove(from, to);
     if removed == 0 && !series.is_tied() {

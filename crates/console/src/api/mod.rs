@@ -105,6 +105,12 @@ pub(crate) async fn answer(
         return Err(Fault::LogIn(why.to_owned()));
     };
     let visitor = Visitor { console: Arc::clone(console), session };
+    if console.is_anonymous(&visitor.session)
+        && (name, method) != ("session", &Method::GET)
+        && let Err(fault @ Fault::LogIn(_)) = visitor.greet().await
+    {
+        return Err(fault);
+    }
     let body = read(request, BODY_BYTES_MAX).await?;
     let asked = Asked { visitor, request, body };
     (call.answer)(&asked).await

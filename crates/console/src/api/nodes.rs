@@ -111,11 +111,8 @@ fn client(line: &str) -> Json {
 /// A node's settings. Passwords are not among what is shown.
 pub(super) async fn settings(asked: &Asked<'_>) -> Result<Response, Fault> {
     let told = asked.visitor.ask(&asked.node().await?, &["CONFIG", "GET", "*"]).await?;
-    let is_secret = |name: &str| {
-        ["pass", "masterauth", "masteruser-auth"].iter().any(|part| name.contains(part))
-    };
     let entries = pairs(&told).into_iter().map(|(name, value)| {
-        let hidden = name.as_str().is_some_and(is_secret)
+        let hidden = name.as_str().is_some_and(slotward_config::is_secret)
             && value.as_bytes().is_some_and(|value| !value.is_empty());
         json!({"name": reply(name), "value": if hidden { "••••".into() } else { reply(value) }})
     });

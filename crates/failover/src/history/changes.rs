@@ -229,6 +229,12 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
         CommonKind::Indexes => {
             return Some(ClusterEvent::new(EventKind::Indexes, "the search indexes have changed"));
         }
+        CommonKind::AuthKeys => {
+            return Some(ClusterEvent::new(
+                EventKind::Settings,
+                "the keys for member authentication have changed",
+            ));
+        }
         // Lines as in a file of users: `user NAME …`, and in one of settings: `NAME …`.
         CommonKind::Users => (EventKind::Users, 1),
         CommonKind::Settings => (EventKind::Settings, 0),

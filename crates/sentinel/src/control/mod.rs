@@ -75,6 +75,8 @@ pub(crate) struct SentinelView {
     pub(crate) group: Status,
     /// What all its members support.
     pub(crate) features: Features,
+    /// How the gRPC port is protected.
+    pub(crate) authentication: &'static str,
     /// The group's name, once this sentinel belongs to one.
     pub(crate) name: Option<GroupId>,
     /// How long ago each other sentinel answered, and whether that is too long.
@@ -206,6 +208,8 @@ impl Control {
 
 /// What the task needs to perform effects.
 pub(crate) struct Watch {
+    /// Guards the gRPC port.
+    pub(crate) auth: Arc<crate::auth::Authenticator>,
     pub(crate) control: Control,
     pub(crate) group: Group,
     pub(crate) peers: Peers,
@@ -530,6 +534,7 @@ impl Task {
             health: self.machine.health(),
             group,
             features: self.features,
+            authentication: self.watch.auth.status(),
             name: self.watch.group.name(),
             topology,
         };

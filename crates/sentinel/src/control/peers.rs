@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use slotward_auth::Connector;
 use slotward_cluster::Topology;
 use slotward_failover::{ClusterEvent, EventKind, PeerMessage, SentinelId};
 use slotward_proto::control::PeerEnvelope;
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::raft::HelloRequest;
 use slotward_proto::raft::raft_client::RaftClient;
-use slotward_tls::Tls;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::transport::Channel;
@@ -31,8 +31,7 @@ pub(crate) struct Peers {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
     heard: Arc<Mutex<BTreeMap<RaftId, Heard>>>,
     in_flight: Arc<Semaphore>,
-    /// How they are spoken to, if that is over TLS.
-    tls: Option<Arc<Tls>>,
+    connector: Connector,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,9 +42,9 @@ struct Heard {
 
 impl Peers {
     /// Nobody heard yet.
-    pub(crate) fn new(tls: Option<Arc<Tls>>) -> Peers {
+    pub(crate) fn new(connector: Connector) -> Peers {
         Peers {
-            tls,
+            connector,
             channels: Arc::default(),
             heard: Arc::default(),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT)),
@@ -58,7 +57,7 @@ impl Peers {
         if let Some(channel) = channels.get(grpc) {
             return Some(channel.clone());
         }
-        let channel = open_channel(grpc, self.tls.as_ref())
+        let channel = open_channel(grpc, &self.connector)
             .inspect_err(|error| tracing::error!("{grpc} cannot be used as an address: {error}"))
             .ok()?;
         channels.insert(grpc.to_owned(), channel.clone());

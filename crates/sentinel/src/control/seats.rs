@@ -101,6 +101,7 @@ mod tests {
                 history: std::sync::Arc::default(),
                 fresh: Vec::new(),
                 features: slotward_cluster::Features::ALL,
+                authentication: "open",
             };
             assert_eq!(super::voters(&view, 1), want.iter().copied().collect(), "{why}");
         }

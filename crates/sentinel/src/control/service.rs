@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Control, Message, OUTBOX, PROPOSE_TIMEOUT, Peers, SentinelView, propose, refused};
+use crate::auth::Authenticator;
 use crate::raft::{Group, Member, history_entry};
 use crate::status;
 
@@ -40,13 +41,20 @@ pub(crate) struct ControlService {
     group: Group,
     peers: Peers,
     me: Member,
+    auth: Arc<Authenticator>,
     streams_ever: Arc<AtomicU64>,
 }
 
 impl ControlService {
     /// The service in front of this task and this member of the group.
-    pub(crate) fn new(control: Control, group: Group, peers: Peers, me: Member) -> Self {
-        ControlService { control, group, peers, me, streams_ever: Arc::default() }
+    pub(crate) fn new(
+        control: Control,
+        group: Group,
+        peers: Peers,
+        auth: Arc<Authenticator>,
+    ) -> Self {
+        let me = group.me().clone();
+        ControlService { control, group, peers, me, auth, streams_ever: Arc::default() }
     }
 
     /// Whether the group needs no rebuilding: it commits an entry that this sentinel applies, and knows all that a node
@@ -73,6 +81,7 @@ impl Service for ControlService {
         &self,
         request: Request<Streaming<NodeMessage>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
+        let peer = request.extensions().get().cloned();
         let mut incoming = request.into_inner();
         let first = timeout(OPEN_TIMEOUT, incoming.message())
             .await
@@ -95,7 +104,8 @@ impl Service for ControlService {
                 node.node
             )));
         }
-        tokio::spawn(listen(self.control.clone(), stream, incoming));
+        self.auth.on_attached(stream, node.node, peer);
+        tokio::spawn(listen(self.control.clone(), Arc::clone(&self.auth), stream, incoming));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -187,13 +197,21 @@ impl Service for ControlService {
 }
 
 /// Takes in what the node says until its stream ends, and says so at once: that is the fast path.
-async fn listen(control: Control, stream: StreamId, mut incoming: Streaming<NodeMessage>) {
+async fn listen(
+    control: Control,
+    auth: Arc<Authenticator>,
+    stream: StreamId,
+    mut incoming: Streaming<NodeMessage>,
+) {
     let mut round_trip = 0;
     loop {
-        let message = match incoming.message().await {
+        let mut message = match incoming.message().await {
             Ok(Some(message)) => message,
             Ok(None) | Err(_) => break,
         };
+        if let Some(announcement) = message.auth.take() {
+            auth.on_announcement(stream, announcement);
+        }
         if message.round_trip_ms != round_trip {
             round_trip = message.round_trip_ms;
             let far = Millis(round_trip.min(ROUND_TRIP_MS_MAX).into());
@@ -210,5 +228,6 @@ async fn listen(control: Control, stream: StreamId, mut incoming: Streaming<Node
             }
         }
     }
+    auth.on_closed(stream);
     control.tell(SentinelEvent::StreamClosed(stream)).await;
 }

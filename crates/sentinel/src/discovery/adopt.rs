@@ -88,6 +88,10 @@ impl Discovery {
         sentinels: &[String],
     ) -> io::Result<()> {
         let mut link = link::open(host, *port, monitor).await?;
+        if !monitor.password.is_empty() {
+            // The node may know only the hash of this password. Older versions reply with an error.
+            link.ask(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
+        }
         let watched = (&monitor.host, monitor.port) == (host, *port);
         let announced = if watched && self.announce_hostnames { host.as_str() } else { "" };
         let group = group.to_string();

@@ -90,7 +90,11 @@ impl Discovery {
             claim_at: Instant::now(),
             pause: CLAIM_AGAIN.0,
         };
-        while self.watched.adopts(&monitor.name) {
+        while let Some(current) =
+            self.watched.to_adopt().into_iter().find(|one| one.name == monitor.name)
+        {
+            let monitor =
+                Monitor { user: current.user, password: current.password, ..monitor.clone() };
             let Some(view) = self.control.view().await else { return };
             let standing = Standing::of(&view.topology, &monitor.name);
             let is_changing = match &standing {

@@ -31,6 +31,7 @@ struct Http {
     lost: Lost,
     access: Access,
     console: Console,
+    has_console: bool,
 }
 
 /// Serves those who connect to these, on a thread that does nothing else.
@@ -65,6 +66,7 @@ pub(crate) async fn serve(
         lost: Lost::default(),
         access: Access::new(&config),
         console,
+        has_console: settings.http_console,
     });
     let mut serving = tokio::task::JoinSet::new();
     for listener in listeners {
@@ -81,6 +83,10 @@ pub(crate) async fn serve(
 impl Site for Http {
     fn routes(&self) -> &'static [Route<Http>] {
         routes::ROUTES
+    }
+
+    fn has_console(&self) -> bool {
+        self.has_console
     }
 
     fn security(&self) -> Security {

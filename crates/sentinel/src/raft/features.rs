@@ -24,6 +24,7 @@ const FILE: &str = "features";
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     by_member: BTreeMap<RaftId, Features>,
+    keys_serials: BTreeMap<RaftId, u64>,
     /// What all members supported when that was last known.
     by_group: Features,
     on_disk: Features,
@@ -35,7 +36,7 @@ impl Announced {
         let text =
             disk::read(dir, FILE).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok());
         let kept = Features(text.and_then(|text| text.trim().parse().ok()).unwrap_or(0));
-        Announced { by_member: BTreeMap::new(), by_group: kept, on_disk: kept }
+        Announced { by_group: kept, on_disk: kept, ..Announced::default() }
     }
 
     fn of(&self, member: RaftId) -> Features {
@@ -50,13 +51,15 @@ impl Group {
 
     /// This sentinel as it describes itself to others.
     pub(crate) fn introduction(&self) -> Sentinel {
-        Sentinel { features: Features::ALL.0, ..self.me().into() }
+        let keys_serial = self.inner.network.connector.keyring.stored_serial();
+        Sentinel { features: Features::ALL.0, keys_serial, ..self.me().into() }
     }
 
     /// Records what another sentinel says of itself.
     pub(super) fn note_features(&self, sentinel: &Sentinel) {
         if let Ok(member) = Member::try_from(sentinel.clone()) {
             self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
+            self.announced().keys_serials.insert(raft_id(&member), sentinel.keys_serial);
         }
     }
 
@@ -70,6 +73,16 @@ impl Group {
                 self.announced().by_group = Features(reply.group_features);
             }
         }
+    }
+
+    /// The serial of the authentication keys that a member has stored, if it has announced support for them.
+    pub(crate) fn keys_serial(&self, member: RaftId) -> Option<u64> {
+        if member == self.raft_id() {
+            return Some(self.introduction().keys_serial);
+        }
+        let announced = self.announced();
+        let is_supported = announced.of(member).includes(Features::MEMBER_AUTH);
+        announced.keys_serials.get(&member).copied().filter(|_| is_supported)
     }
 
     /// What all members support.
@@ -109,6 +122,7 @@ impl Group {
             let known: Vec<RaftId> = self.acquaintances().iter().map(raft_id).collect();
             let mut announced = self.announced();
             announced.by_member.retain(|id, _| members.contains_key(id) || known.contains(id));
+            announced.keys_serials.retain(|id, _| members.contains_key(id));
             if members.is_empty() {
                 return;
             }

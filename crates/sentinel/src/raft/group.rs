@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::{Config, ServerState, SnapshotPolicy};
+use slotward_auth::Connector;
 use slotward_cluster::Topology;
 use slotward_failover::Entry;
-use slotward_tls::Tls;
 use slotward_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -39,8 +39,8 @@ pub(crate) struct GroupConfig {
     pub(crate) peers: BTreeSet<String>,
     /// The gRPC addresses of some others.
     pub(crate) seeds: BTreeSet<String>,
-    /// How other members are spoken to, if that is over TLS.
-    pub(crate) tls: Option<Arc<Tls>>,
+    /// How other members are connected to.
+    pub(crate) connector: Connector,
     /// Whether sentinels that are not among `peers` may belong to the group.
     pub(crate) open: bool,
     /// Whether it lives in a data node, as all members do then.
@@ -187,7 +187,7 @@ impl Group {
         if log.purged() > machine.applied() {
             return Err(GroupError::NoSnapshot(config.dir));
         }
-        let network = Network::new(raft_id, Arc::clone(&name), config.tls.clone());
+        let network = Network::new(raft_id, Arc::clone(&name), config.connector.clone());
         let listed =
             log.member(raft_id).or_else(|| machine.membership().get_node(&raft_id).cloned());
         if let Some(before) = listed.filter(|before| before.grpc != config.me.grpc)

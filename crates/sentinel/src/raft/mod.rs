@@ -72,6 +72,7 @@ impl From<&Member> for wire::Sentinel {
             resp_address: member.resp.clone(),
             grpc_address: member.grpc.clone(),
             features: 0,
+            keys_serial: 0,
         }
     }
 }

@@ -22,9 +22,9 @@ use openraft::raft::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use slotward_auth::Connector;
 use slotward_proto::raft::raft_client::RaftClient;
 use slotward_proto::raft::{RaftMessage, SnapshotPiece};
-use slotward_tls::{Connector, Tls};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
@@ -46,7 +46,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct Network {
     id: RaftId,
     group: Arc<OnceLock<GroupId>>,
-    tls: Option<Arc<Tls>>,
+    pub(super) connector: Connector,
     channels: Arc<Mutex<BTreeMap<(String, Size), Channel>>>,
     met: Arc<Mutex<BTreeMap<RaftId, String>>>,
     pub(super) distances: Distances,
@@ -67,9 +67,9 @@ impl Size {
 
 impl Network {
     /// The network as the member `id` sees it, in the group that it belongs to once that is set.
-    pub(crate) fn new(id: RaftId, group: Arc<OnceLock<GroupId>>, tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn new(id: RaftId, group: Arc<OnceLock<GroupId>>, connector: Connector) -> Self {
         let (channels, met, distances) = Default::default();
-        Network { id, group, tls, channels, met, distances }
+        Network { id, group, connector, channels, met, distances }
     }
 
     /// This sentinel has just answered at this gRPC address: that counts more than what the log
@@ -94,7 +94,7 @@ impl Network {
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
-        let channel = open_channel(grpc, self.tls.as_ref())?;
+        let channel = open_channel(grpc, &self.connector)?;
         channels.insert(key, channel.clone());
         Ok(channel)
     }
@@ -103,13 +103,13 @@ impl Network {
 /// A channel that connects when it is first used, and again whenever it broke.
 pub(crate) fn open_channel(
     grpc: &str,
-    tls: Option<&Arc<Tls>>,
+    connector: &Connector,
 ) -> Result<Channel, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}"))?
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(Duration::from_secs(2))
         .keep_alive_while_idle(true);
-    Ok(endpoint.connect_with_connector_lazy(Connector(tls.cloned())))
+    Ok(endpoint.connect_with_connector_lazy(connector.clone()))
 }
 
 /// Whether the call failed because nobody could be reached, so that it certainly did nothing.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
-//!                       [ 3  the cluster's history ] ]
+//!                       [ 5  postcard(authentication keys) ]  [ 3  the cluster's history ] ]
 //! ```
 //!
 //! What is in brackets was not there at first. Who does not know it passes it over, and who misses it takes it for
@@ -21,6 +21,7 @@ const VERSION: u8 = 1;
 const VERSION_WITH_INDEXES: u8 = 2;
 /// The form of what features have added.
 const VERSION_WITH_FEATURES: u8 = 4;
+const VERSION_WITH_AUTH_KEYS: u8 = 5;
 /// The form of what comes last.
 const VERSION_WITH_HISTORY: u8 = 3;
 
@@ -35,6 +36,10 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
     }
     if topology.features_used != Features::NONE {
         let later = (VERSION_WITH_FEATURES, topology.features_used, &topology.moves.open);
+        bytes.extend(postcard::to_stdvec(&later).map_err(io::Error::other)?);
+    }
+    if topology.auth_keys.version > 0 {
+        let later = (VERSION_WITH_AUTH_KEYS, &topology.auth_keys);
         bytes.extend(postcard::to_stdvec(&later).map_err(io::Error::other)?);
     }
     bytes.push(VERSION_WITH_HISTORY);
@@ -66,6 +71,9 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
         if !Features::ALL.includes(topology.features_used) {
             return Err(newer());
         }
+    }
+    if let [VERSION_WITH_AUTH_KEYS, later @ ..] = rest {
+        (topology.auth_keys, rest) = postcard::take_from_bytes(later).map_err(invalid)?;
     }
     match rest {
         [] => Ok((topology, None)),
@@ -103,7 +111,7 @@ mod tests {
         assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "cut short");
         assert!(decode(&[&before[..], &[9, 0]].concat()).is_err(), "a later version");
         let indexes = Common { version: 2, payload: b"x".to_vec() };
-        let with_indexes = Topology { indexes, ..topology };
+        let with_indexes = Topology { auth_keys: indexes.clone(), indexes, ..topology };
         let longer = encode(&with_indexes, &history).unwrap();
         assert!(longer.starts_with(&no_history), "a version that knows no indexes reads the rest");
         assert_eq!(decode(&longer).unwrap(), (with_indexes, Some(history)));

@@ -19,6 +19,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISCSI, Crc, Table};
@@ -423,7 +424,7 @@ fn create_segment(
     let mut bytes = segment_header(number).to_vec();
     carried.iter().flatten().for_each(|record| encode(&mut bytes, record, 0));
     let create = || {
-        let mut file = OpenOptions::new().append(true).create_new(true).open(&path)?;
+        let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
         slotward_system::sync_folder(dir)?;

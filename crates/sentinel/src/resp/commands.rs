@@ -430,7 +430,9 @@ fn info_server(call: &Call<'_>) -> String {
         ("uptime_in_seconds", uptime.to_string()),
         ("uptime_in_days", (uptime / 86_400).to_string()),
     ];
-    section("Server", &fields)
+    let rules = call.server.tls.as_ref().and_then(|tls| tls.rules());
+    let expiry = rules.map(|rules| ("slotward_tls_certificate_expires", rules.expires.to_string()));
+    section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
 }
 
 fn info_clients(call: &Call<'_>) -> String {

@@ -18,4 +18,5 @@ mod watched;
 mod within;
 
 pub(crate) use server::{Server, serve};
+pub(crate) use users::requires_login;
 pub(crate) use within::{admit, ask};

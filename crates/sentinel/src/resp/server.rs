@@ -11,10 +11,10 @@ use slotward_acl::Users;
 use slotward_cluster::{EndpointType, Viewpoint};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, Reply, Span};
 use slotward_system::SpareDescriptor;
-use slotward_tls::{Tls, Wire};
+use slotward_tls::{Handshakes, Tls, Wire};
 use slotward_types::glob_match;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
@@ -35,6 +35,9 @@ use crate::watched::Watched;
 const LIMITS: Limits =
     Limits { bulk_bytes_max: 1 << 20, args_max: 1 << 10, inline_bytes_max: 64 << 10 };
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+/// Connections that have not authenticated within [`AUTH_GRACE`]. Of more, the oldest are closed.
+const UNAUTHENTICATED_MAX: usize = 256;
+const AUTH_GRACE: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 16 << 10;
 /// Replies are written when they have grown to this, even if more commands wait.
 const WRITE_BYTES: usize = 256 << 10;
@@ -61,6 +64,10 @@ pub(crate) struct Server {
     pub(crate) clients_max: usize,
     /// How long a client may say nothing; for ever, if there is no limit.
     silence_max: Option<Duration>,
+    /// The same for a client that has not authenticated.
+    auth_timeout: Option<Duration>,
+    /// Its certificates.
+    pub(super) tls: Option<Arc<Tls>>,
     /// When the process started.
     pub(crate) started: Instant,
     /// Becomes true when the process is asked to end.
@@ -96,6 +103,9 @@ impl Server {
             set_log_level: config.set_log_level,
             clients_max: config.clients_max,
             silence_max: Some(silence_max).filter(|limit| !limit.is_zero()),
+            auth_timeout: Some(Duration::from_secs(settings.auth_timeout))
+                .filter(|limit| !limit.is_zero()),
+            tls: config.security.as_ref().map(|security| Arc::clone(&security.tls)),
             started: Instant::now(),
             stop: watch::Sender::new(false),
             stoppers: Mutex::default(),
@@ -129,6 +139,14 @@ impl Server {
         self.clients.lock().expect("no holder of this lock panics").len()
     }
 
+    /// Closes the oldest unauthenticated connections among those with an id up to `last_id`.
+    fn limit_unauthenticated(&self, last_id: u64) {
+        let clients = self.clients().into_iter().rev();
+        let late = clients.filter(|client| client.id <= last_id && client.seen().user.is_none());
+        late.skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
+            .for_each(|client| client.killed.notify_one());
+    }
+
     /// Ends the connections whose user is gone.
     pub(super) fn end_clients_without_user(&self) {
         let users = self.users();
@@ -147,8 +165,16 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
     // Under TLS nobody can be told why without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { TOO_MANY };
     let mut minute = tokio::time::interval(Duration::from_secs(60));
+    let (mut grace, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
+    let mut handshakes = Handshakes::default();
     loop {
+        handshakes.make_way().await;
         let accepted = tokio::select! {
+            _ = grace.tick() => {
+                server.limit_unauthenticated(last_id);
+                last_id = server.clients_ever.load(Ordering::Relaxed);
+                continue;
+            }
             accepted = listener.accept() => accepted,
             _ = minute.tick() => {
                 server.audit.tick();
@@ -158,10 +184,17 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
         match accepted {
             Ok((stream, peer)) => {
                 let (server, tls) = (Arc::clone(&server), tls.clone());
-                tokio::spawn(async move {
-                    // A client that went away in the middle is no news.
-                    let _ = Connection::run(server, tls, stream, peer).await;
+                // A client that went away in the middle is no news.
+                let handshake = tokio::spawn(async move {
+                    stream.set_nodelay(true)?;
+                    let wire = match &tls {
+                        Some(tls) => slotward_tls::accept(tls, stream).await?,
+                        None => Wire::Plain(stream),
+                    };
+                    tokio::spawn(Connection::run(server, wire, peer));
+                    io::Result::Ok(())
                 });
+                handshakes.add(handshake.abort_handle());
             }
             Err(error)
                 if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, reply) > 0 => {}
@@ -195,17 +228,8 @@ enum Next {
 }
 
 impl Connection {
-    async fn run(
-        server: Arc<Server>,
-        tls: Option<Arc<Tls>>,
-        stream: TcpStream,
-        peer: SocketAddr,
-    ) -> io::Result<()> {
-        stream.set_nodelay(true)?;
-        let wire = match &tls {
-            Some(tls) => slotward_tls::accept(tls, stream).await?,
-            None => Wire::Plain(stream),
-        };
+    async fn run(server: Arc<Server>, wire: Wire, peer: SocketAddr) -> io::Result<()> {
+        let over_tls = matches!(wire, Wire::Secured(_));
         let (input, mut output) = tokio::io::split(wire);
         if server.client_count() >= server.clients_max {
             return output.write_all(TOO_MANY).await;
@@ -215,7 +239,7 @@ impl Connection {
             address: peer.to_string(),
             viewpoint: Viewpoint {
                 host: server.announce_to.of(peer.ip()).cloned(),
-                over_tls: tls.is_some(),
+                over_tls,
                 over_ipv6: peer.ip().to_canonical().is_ipv6(),
                 endpoint_type: EndpointType::Ip,
             },
@@ -248,6 +272,8 @@ impl Connection {
             self.buffer.reserve(READ_BYTES);
             // Who has subscribed listens, and need say nothing.
             let silence_max = self.server.silence_max.filter(|_| !self.session.is_subscribed());
+            let auth_timeout = self.server.auth_timeout.filter(|_| self.session.user.is_none());
+            let silence_max = silence_max.into_iter().chain(auth_timeout).min();
             let next = tokio::select! {
                 read = self.input.read_buf(&mut self.buffer) => match read? {
                     0 => Next::Close,
@@ -268,9 +294,15 @@ impl Connection {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.output.write_all(bytes).await?;
-        // Over TLS a record may be kept back until then.
-        self.output.flush().await
+        let writing = async {
+            self.output.write_all(bytes).await?;
+            // Over TLS a record may be kept back until then.
+            self.output.flush().await
+        };
+        match self.session.user {
+            Some(_) => writing.await,
+            None => tokio::time::timeout(AUTH_GRACE, writing).await?,
+        }
     }
 
     /// Executes the whole commands in the buffer and writes their replies.

@@ -135,6 +135,7 @@ fn view() -> SentinelView {
             ..ClusterEvent::new(EventKind::Silent, "10.0.0.1:7001 has been silent for 1200 ms")
         }],
         features: slotward_cluster::Features::ALL,
+        authentication: "open",
     }
 }
 

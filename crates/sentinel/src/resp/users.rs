@@ -50,6 +50,12 @@ pub(super) fn of(settings: &Settings) -> Result<Users, String> {
     Users::read(registry, Defaults::default(), default, users).map_err(|error| error.to_string())
 }
 
+/// Whether these settings keep clients without a password out.
+pub(crate) fn requires_login(settings: &Settings) -> bool {
+    let is_open = |user: &User| user.is_enabled() && user.takes_any_password();
+    of(settings).is_ok_and(|users| !users.get(DEFAULT).is_some_and(is_open))
+}
+
 /// Who a connection is that has given no password.
 pub(super) fn newcomer(server: &Server) -> Option<Box<[u8]>> {
     let users = server.users();

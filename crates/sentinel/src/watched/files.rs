@@ -20,7 +20,7 @@ use crate::disk;
 
 const MEMORY_FILE: &str = "watched";
 /// The file of the settings as `redis-sentinel` can read it.
-const FOR_REDIS: &str = "redis-sentinel.conf";
+pub(crate) const FOR_REDIS: &str = "redis-sentinel.conf";
 const MAGIC: [u8; 4] = *b"SWwd";
 /// What clients of a sentinel can change.
 const CHANGEABLE: &[&str] = &["sentinel", "loglevel", "user"];
@@ -106,6 +106,9 @@ impl Files {
         let Some(path) = &self.config else { return Ok(()) };
         let text = text_of(&fs::read(path)?);
         let written = rewrite_only(&text, config, CHANGEABLE);
+        if config.settings().has_secrets() {
+            slotward_system::make_private(path);
+        }
         slotward_system::replace(path, &bytes_of(&written))?;
         // The way back: a sentinel of Redis stops at settings that only we have.
         disk::replace(&self.dir, FOR_REDIS, &bytes_of(&for_redis(&written)))?;

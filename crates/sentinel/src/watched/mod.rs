@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::control::{Control, now};
 use crate::say::Failure;
+pub(crate) use files::FOR_REDIS;
 use files::Files;
 pub(crate) use files::SaveError;
 use link::Login;

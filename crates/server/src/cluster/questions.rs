@@ -200,18 +200,16 @@ impl Other {
     ) -> Asked {
         let mut out = Vec::new();
         let live = asker.node.live.load();
-        let settings = &live.settings;
-        let user = Some(settings.masteruser.as_slice()).filter(|user| !user.is_empty());
-        if !settings.masterauth.is_empty() {
-            let words = [Some(b"AUTH".as_slice()), user, Some(settings.masterauth.as_slice())];
-            encode_command(&mut out, words.into_iter().flatten().collect::<Vec<_>>());
+        let (user, password) = live.settings.member_login();
+        if !password.is_empty() {
+            encode_command(&mut out, [&b"AUTH"[..], user, password]);
         }
         let (db, slots) = (asker.db.0.to_string(), self.slots.to_string());
         let mut words: Vec<&[u8]> =
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
         words.extend(question.iter());
         encode_command(&mut out, words);
-        let count = if settings.masterauth.is_empty() { 1 } else { 2 };
+        let count = if password.is_empty() { 1 } else { 2 };
         let bytes_max = live.data.string_bytes_max + EXTRA_BYTES;
         let (sender, receiver) = oneshot::channel();
         asker.node.spawn_on(asker.worker, move |worker| async move {
@@ -241,7 +239,9 @@ impl Other {
                     Some(stream) => stream,
                     None => {
                         let tls = node.security.of_cluster(&node.live.load().settings);
-                        slotward_tls::connect(tls.as_deref(), &self.host, self.port).await?
+                        let stream =
+                            slotward_tls::connect(tls.as_deref(), &self.host, self.port).await?;
+                        node.verify_member(stream, &self.host, self.port).await?
                     }
                 };
                 let mut client = RespClient::new(stream, LOOK).with_replies_of(bytes_max);

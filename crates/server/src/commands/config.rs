@@ -63,8 +63,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 /// Whether the value of a setting is a password.
 pub(super) fn is_secret(name: &[u8]) -> bool {
-    let row = std::str::from_utf8(name).ok().and_then(slotward_config::find);
-    row.is_some_and(|row| row.secret)
+    str::from_utf8(name).is_ok_and(slotward_config::is_secret)
 }
 
 fn get(call: &mut NodeCall<'_>) -> CommandResult {
@@ -88,11 +87,6 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let pairs: Vec<(&str, &str)> =
         words.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
-    if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass"))
-        && let Some(text) = call.node.acl.keeps_password()
-    {
-        return Err(CmdError::text(text));
-    }
     let is_busy = |(name, _): &(&str, &str)| {
         NOT_WHILE_LOADING.iter().any(|busy| busy.eq_ignore_ascii_case(name))
     };
@@ -109,6 +103,17 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
         Ok(changed)
     })
     .map_err(|text| CmdError::Other(text.into()))?;
+    // Also if the setting had this value: the user may have got other passwords since.
+    if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
+        let (node, has_sentinels) = (call.node, crate::cluster::control::has_sentinels(call.node));
+        node.acl.on_requirepass(
+            node.commands.registry(),
+            &node.live.load().settings,
+            has_sentinels,
+        );
+    }
+    call.node.update_credentials();
+    settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
     // It is itself the first to be looked at in the new way.
     call.attention.set(call.node.observe.attention(call.node.live.load().attention));
     call.reply.ok();
@@ -172,7 +177,12 @@ fn write_file(node: &Node, path: &Path, how: Rewrite) -> io::Result<Vec<String>>
     let (users, changed) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);
     config.set_users(users);
-    slotward_system::replace(path, &bytes_of(&how(&text, &config)))?;
+    let replace = if config.settings().has_secrets() {
+        slotward_system::replace_private
+    } else {
+        slotward_system::replace
+    };
+    replace(path, &bytes_of(&how(&text, &config)))?;
     Ok(changed)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use slotward_cluster::SlotRanges;
 use slotward_commands::{
-    Arg, CmdError, Command, Flags, FoundSeries, Group, SeriesForm, SeriesSearch,
+    Arg, CmdError, Command, Flags, FoundSeries, Group, Indirect, SeriesForm, SeriesSearch,
 };
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{Slot, slot_of};
@@ -104,9 +104,11 @@ fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a>
         let words: OwnedArgs = std::iter::once(form.name().as_bytes()).chain(rest.iter()).collect();
         let search = SeriesSearch::parse(words.as_args())?;
         let mut found = ask_all(call, &search, words.as_args()).await?;
+        let may_read =
+            |series: &FoundSeries| call.allows(call.conn.db, Indirect::Read(series.key()));
         if search.passes_over_forbidden() {
-            found.retain(|series| call.conn.may_read_all([series.key()].into_iter()));
-        } else if !call.conn.may_read_all(found.iter().map(FoundSeries::key)) {
+            found.retain(may_read);
+        } else if !found.iter().all(may_read) {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
         search.reply(found, call.reply);

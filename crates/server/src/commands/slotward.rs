@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_cluster::{Member, MoveId};
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets, SeriesSearch};
-use slotward_config::{SetError, bytes_of, text_of};
+use slotward_config::{REDACTED, SetError, bytes_of, text_of};
 use slotward_failover::StageKey;
 use slotward_types::{Epoch, Incarnation, Millis};
 
@@ -46,8 +46,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ),
     &[
         NodeCommand::new(
-            sub("fence", 5, "Sets the fencing token for the keys that MIGRATE sends next.",
-                &[Arg::string("node-id"), Arg::integer("epoch"), Arg::integer("attempt")]),
+            sub(
+                "fence",
+                5,
+                "Sets the fencing token for the keys that MIGRATE sends next.",
+                &[Arg::string("node-id"), Arg::integer("epoch"), Arg::integer("attempt")],
+            ),
             Handler::Immediate(super::migrate::fence),
         ),
         NodeCommand::new(
@@ -104,6 +108,31 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 ],
             ),
             Handler::Async(met),
+        ),
+        NodeCommand::new(
+            Command {
+                flags: ADMIN.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+                secrets: Secrets::From(2),
+                ..sub(
+                    "identify",
+                    3,
+                    "Proves this node's identity to another member.",
+                    &[Arg::string("challenge")],
+                )
+            },
+            Handler::Immediate(identify),
+        ),
+        NodeCommand::new(
+            Command {
+                secrets: Secrets::From(2),
+                ..sub(
+                    "invite",
+                    3,
+                    "Sets a password for the sentinels that ATTEND names.",
+                    &[Arg::string("password")],
+                )
+            },
+            Handler::Immediate(invite),
         ),
         NodeCommand::new(
             sub("bus", 2, "Tells another node this one's id and the port of its cluster bus.", &[]),
@@ -201,27 +230,51 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub("status", 2, "Tells what the node's sentinels know of all nodes, as JSON.", &[]),
             Handler::Async(status),
         ),
-NodeCommand::new(
-sub("topology", 2, "Returns the version and the nodes of the last topology that the node accepted, as JSON.", &[]),
-Handler::Async(recovery::topology),
-),
-NodeCommand::new(
-sub("rebuild", 2, "Rebuilds the sentinel group from the node's topology, after its majority or its log is lost.", &[]).audited(),
-Handler::Async(recovery::rebuild),
-),
-NodeCommand::new(
-sub("takeover", 2, "Promotes this node, also from outside the in-sync set. Writes that it lacks are lost.", &[]).audited(),
-Handler::Async(recovery::takeover),
-),
-NodeCommand::new(
-sub(
-"rollback",
--3,
-"Lists, reads or deletes the node's rollback files.",
-&[Arg::string("list|read|delete"), Arg::string("name").optional(), Arg::integer("offset").optional()],
-),
-Handler::Async(recovery::rollback),
-),
+        NodeCommand::new(
+            sub(
+                "topology",
+                2,
+                "Returns the version and the nodes of the last topology that the node \
+                 accepted, as JSON.",
+                &[],
+            ),
+            Handler::Async(recovery::topology),
+        ),
+        NodeCommand::new(
+            sub(
+                "rebuild",
+                2,
+                "Rebuilds the sentinel group from the node's topology, after its majority \
+                 or its log is lost.",
+                &[],
+            )
+            .audited(),
+            Handler::Async(recovery::rebuild),
+        ),
+        NodeCommand::new(
+            sub(
+                "takeover",
+                2,
+                "Promotes this node, also from outside the in-sync set. \
+                 Writes that it lacks are lost.",
+                &[],
+            )
+            .audited(),
+            Handler::Async(recovery::takeover),
+        ),
+        NodeCommand::new(
+            sub(
+                "rollback",
+                -3,
+                "Lists, reads or deletes the node's rollback files.",
+                &[
+                    Arg::string("list|read|delete"),
+                    Arg::string("name").optional(),
+                    Arg::integer("offset").optional(),
+                ],
+            ),
+            Handler::Async(recovery::rollback),
+        ),
         NodeCommand::new(
             sub(
                 "history",
@@ -250,6 +303,7 @@ Handler::Async(recovery::rollback),
 
 fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
+        call.check_member_rights()?;
         match call.arg(2) {
             kind if kind == SeriesSearch::KIND.as_bytes() => {
                 questions::answer::<SeriesSearch>(call).await
@@ -265,6 +319,7 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
+    call.check_member_rights()?;
     let number = |index| call.int(index).ok().and_then(|number| u64::try_from(number).ok());
     let parsed = || {
         let key = StageKey { id: MoveId(number(2)?), source_epoch: Epoch(number(3)?) };
@@ -276,6 +331,23 @@ fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
     let source = parsed().ok_or(CmdError::Syntax)?;
     call.reply.ok();
     call.conn.takeover = Some(Box::new(move |detached| Box::pin(moves::serve(detached, source))));
+    Ok(())
+}
+
+fn identify(call: &mut NodeCall<'_>) -> CommandResult {
+    let (me, keyring) = (call.node.slot_map.load().me(), &call.node.security.keyring);
+    let proof =
+        me.and_then(|me| slotward_auth::answer_challenge(keyring, me.as_bytes(), call.arg(2)));
+    call.reply.bulk(&proof.ok_or(CmdError::text("NOAUTH Authentication required."))?);
+    Ok(())
+}
+
+fn invite(call: &mut NodeCall<'_>) -> CommandResult {
+    // A member has the cluster key, and must accept no other.
+    if !control::has_sentinels(call.node) {
+        call.node.security.keyring.invite(call.arg(2));
+    }
+    call.reply.ok();
     Ok(())
 }
 
@@ -431,8 +503,9 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         call.reply.array(2);
         call.reply.integer(version as i64);
         call.reply.map(settings.iter().len());
-        for word in settings.iter().flat_map(|(name, value)| [name, value]) {
-            call.reply.bulk(&bytes_of(word));
+        for (name, value) in settings.iter() {
+            call.reply.bulk(&bytes_of(name));
+            call.reply.bulk(&bytes_of(if is_secret(name.as_bytes()) { REDACTED } else { value }));
         }
         Ok(())
     })

@@ -4,4 +4,5 @@ pub(crate) mod connection;
 pub(crate) mod connection_limit;
 pub(crate) mod listen;
 pub(crate) mod tls;
+pub(crate) mod unauthenticated;
 pub(crate) mod worker;

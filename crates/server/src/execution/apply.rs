@@ -408,6 +408,7 @@ impl<'w> Applier<'w> {
             effects: &mut lent.effects,
             fieldsets: &mut fieldsets,
             first_key,
+            allows: None,
         };
         let wanted = self.live.data.notify;
         if wanted.intersects(EventClass::NOTED) {

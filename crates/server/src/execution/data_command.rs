@@ -211,6 +211,10 @@ impl ExecutionContext<'_> {
         let wanted = admission.live.data.notify;
         let (outcome, expired, notes, (hits, misses)) = {
             let mut random = self.worker.random.borrow_mut();
+            let (node, account, db) = (self.node, &self.conn.account, self.conn.db);
+            let allows = |access: slotward_commands::Indirect<'_>| {
+                account.as_ref().is_none_or(|account| account.allows(node, db, data.argv, access))
+            };
             let mut call = Call {
                 argv: data.argv,
                 db: Db::new(
@@ -227,6 +231,7 @@ impl ExecutionContext<'_> {
                 effects: &mut *self.effects,
                 fieldsets: &mut self.conn.fieldsets,
                 first_key: data.key,
+                allows: Some(&allows),
             };
             call.db.set_actor(data.actor);
             if self.conn.leaves_no_trace {

@@ -29,6 +29,9 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Replies that are kept together: smaller ones are put behind each other.
 const PIECE_BYTES: usize = 16 << 10;
 
+/// Replies that are kept for a client that has not authenticated.
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
+
 /// What waits for one client.
 #[derive(Debug, Default)]
 pub(crate) struct OutputBuffer {
@@ -121,6 +124,10 @@ impl Conn {
         let limit = self.output_limit(worker);
         if self.client.is_killed() {
             return Err(End::Closed);
+        }
+        let unread = self.output_buffer.as_ref().map_or(0, |output| output.bytes);
+        if self.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
+            return Err(End::Dropped);
         }
         if self.client.exceeds(&limit) {
             note_wait(worker, self.output_buffer.as_ref().and_then(|output| output.since));

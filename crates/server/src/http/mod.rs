@@ -114,6 +114,10 @@ impl Site for Http {
         }
     }
 
+    fn has_console(&self) -> bool {
+        self.node.live.load().settings.http_console
+    }
+
     fn lets_in(&self, peer: IpAddr) -> bool {
         !self.node.live.load().settings.protected_mode
             || !self.node.acl.is_open()

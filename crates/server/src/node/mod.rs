@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_change;
 pub(crate) mod live;
+mod member_auth;
 pub(crate) mod role;
 pub(crate) mod shutdown;
 
@@ -482,7 +483,8 @@ impl Node {
     pub(crate) async fn log_in(&self, stream: Stream) -> io::Result<RespClient<Stream>> {
         let settings = self.live.load().settings.clone();
         let mut client = RespClient::new(stream, ANSWER_PATIENCE);
-        match client.log_in(&settings.masteruser, &settings.masterauth).await? {
+        let (user, password) = settings.member_login();
+        match client.log_in(user, password).await? {
             Some(refusal) => Err(io::Error::other(refusal)),
             None => Ok(client),
         }

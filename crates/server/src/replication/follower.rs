@@ -227,7 +227,12 @@ impl Follower {
     async fn connect(&self) -> Result<Wire, Broken> {
         let Order { host, port, .. } = &*self.order;
         let secured = self.node.live.load().settings.tls_replication;
-        let connecting = self.node.connect(secured, host, *port);
+        let connecting = async {
+            match self.order.members {
+                Some(_) => self.node.connect_member(secured, host, *port).await,
+                None => self.node.connect(secured, host, *port).await,
+            }
+        };
         let patience = patience(&self.node);
         let stream = timeout(patience, connecting).await.map_err(|_| Broken::Silent)??;
         Ok(Wire::new(&self.worker, stream)?)
@@ -235,12 +240,16 @@ impl Follower {
 
     async fn shake_hands(&self, wire: &mut Wire) -> Result<Granted, Broken> {
         let settings = self.node.live.load().settings.clone();
-        let filled = |bytes: &Vec<u8>| (!bytes.is_empty()).then(|| bytes.clone());
+        let filled = |bytes: &[u8]| (!bytes.is_empty()).then(|| bytes.to_vec());
+        let (user, password) = match self.order.members {
+            Some(_) => settings.member_login(),
+            None => (&settings.masteruser[..], &settings.masterauth[..]),
+        };
         let announced = settings.replica_announce_port;
         let handover = &self.node.replication.handover;
         let introduction = Introduction {
-            user: filled(&settings.masteruser),
-            password: filled(&settings.masterauth),
+            user: filled(user),
+            password: filled(password),
             listening_port: match announced {
                 0 if settings.tls_replication && settings.tls_port != 0 => settings.tls_port,
                 0 => settings.own_port(),

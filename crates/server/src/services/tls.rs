@@ -4,12 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
 
 use parking_lot::Mutex;
+use slotward_auth::{Connector, Keyring};
 use slotward_config::Settings;
-use slotward_tls::{Secured, Session, Tls};
-use slotward_types::Millis;
+use slotward_tls::{Reloader, Secured, Session, Tls};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -19,7 +18,7 @@ use crate::platform::stream::{Stream, connect_from};
 /// Between two lines of the log about failed handshakes.
 const SAY_EVERY_MS: u64 = 10_000;
 
-/// The node's TLS.
+/// The node's certificates and keys.
 #[derive(Debug)]
 pub(crate) struct Security {
     /// The rules in force.
@@ -27,14 +26,10 @@ pub(crate) struct Security {
     /// The thread that shakes hands, once there is one, and the accept loops there.
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: Failures,
-    watched: Mutex<Watched>,
-}
-
-/// The last look at the files.
-#[derive(Debug)]
-struct Watched {
-    at: Millis,
-    changed: Vec<Option<SystemTime>>,
+    reloader: Mutex<Reloader>,
+    /// The keys for member authentication, and the version that the sentinels' log has for them.
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) keys_version: AtomicU64,
 }
 
 /// Where connections shake hands.
@@ -62,12 +57,14 @@ impl Security {
     /// # Errors
     /// When TLS is wanted and a file is missing or wrong.
     pub(crate) fn new(settings: &Settings) -> anyhow::Result<Security> {
-        let watched = Watched { at: clock::boot_now(), changed: last_changes(settings) };
+        let reloader = Mutex::new(Reloader::new(settings));
         Ok(Security {
             rules: Tls::new(settings)?,
             accept_runtime: Mutex::default(),
             failures: Failures::default(),
-            watched: Mutex::new(watched),
+            reloader,
+            keyring: Arc::default(),
+            keys_version: AtomicU64::new(0),
         })
     }
 
@@ -76,27 +73,14 @@ impl Security {
         settings.tls_cluster.then(|| self.rules.clone())
     }
 
+    /// Opens connections to sentinels.
+    pub(crate) fn connector(&self, settings: &Settings) -> Connector {
+        Connector { tls: self.of_cluster(settings), keyring: Arc::clone(&self.keyring) }
+    }
+
     /// Reads files anew that have changed, if it is time to look at them.
     pub(crate) fn tick(&self, settings: &Settings) {
-        let mut watched = self.watched.lock();
-        let now = clock::boot_now();
-        let every_ms = settings.tls_auto_reload_interval.saturating_mul(1000);
-        if every_ms == 0 || now.since(watched.at).0 < every_ms {
-            return;
-        }
-        watched.at = now;
-        let changed = last_changes(settings);
-        if changed == watched.changed {
-            return;
-        }
-        // While they are replaced one after the other they may not fit: the next change is another chance.
-        watched.changed = changed;
-        match self.rules.reload(settings) {
-            Ok(()) => tracing::info!("certificates have changed and are in force"),
-            Err(error) => {
-                tracing::warn!(%error, "certificates have changed; those from before stay")
-            }
-        }
+        self.reloader.lock().tick(&self.rules, settings);
     }
 
     /// Connects to another server, under TLS if `secured`, from the address `source` if
@@ -120,19 +104,6 @@ impl Security {
         session.shake_hands(&stream).await?;
         Ok(Stream::Tls(Box::new(Secured::new(stream, session))))
     }
-}
-
-/// When each of the files changed last.
-fn last_changes(settings: &Settings) -> Vec<Option<SystemTime>> {
-    let files = [
-        &settings.tls_cert_file,
-        &settings.tls_key_file,
-        &settings.tls_client_cert_file,
-        &settings.tls_client_key_file,
-        &settings.tls_ca_cert_file,
-        &settings.tls_ca_cert_dir,
-    ];
-    files.map(|file| std::fs::metadata(file).and_then(|file| file.modified()).ok()).to_vec()
 }
 
 impl Failures {

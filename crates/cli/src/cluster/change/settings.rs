@@ -61,6 +61,10 @@ struct Change<'a> {
     after: Option<&'a str>,
 }
 
+fn shown<'v>(name: &str, value: &'v str) -> &'v str {
+    if slotward_config::is_secret(name) { slotward_config::REDACTED } else { value }
+}
+
 fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
     let reply = client.call(&[&["SLOTWARD", "SETTINGS"], words].concat())?;
     let read = || {
@@ -71,7 +75,9 @@ fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
             _ => None,
         });
         let texts: Vec<String> = texts.collect::<Option<_>>()?;
-        let pairs = texts.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+        let pairs = texts
+            .chunks_exact(2)
+            .map(|pair| (pair[0].clone(), shown(&pair[0], &pair[1]).to_owned()));
         Some(Shared { version: *version, settings: pairs.collect() })
     };
     read().context("the node does not tell what all nodes share")
@@ -96,7 +102,7 @@ pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     let set_now = set.iter().map(|Pair(name, value)| Change {
         setting: name,
         before: shared(name),
-        after: Some(value),
+        after: Some(shown(name, value)),
     });
     let unset_now =
         unset.iter().map(|name| Change { setting: name, before: shared(name), after: None });

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use slotward_resp::{Value, encode_command};
 
 use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
-use super::rules;
+use super::{ports, rules};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 use crate::cluster::status::{Report, SentinelOptions, sentinel_addresses};
@@ -25,7 +25,7 @@ const KEYS: usize = 200;
 const LARGE_KEYS: usize = 5;
 
 /// Does the work for each of them, many at a time; the results are in their order.
-fn for_all<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(super) fn for_all<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::with_capacity(all.len()));
     thread::scope(|scope| {
@@ -78,7 +78,9 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
         ask_nodes(access, &mut missing, is_cluster);
         nodes.extend(missing);
     }
-    Ok(Facts { is_cluster, nodes, sentinels, status, now_s: now_ms() / 1000, backup_age_s: None })
+    let facts =
+        Facts { is_cluster, nodes, sentinels, status, now_s: now_ms() / 1000, ..Facts::default() };
+    Ok(Facts { ports: ports::probe(&facts, access.speaks_tls()), ..facts })
 }
 
 fn ask_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {
@@ -166,7 +168,7 @@ fn ask(access: &Access, node: &Node, is_cluster: bool) -> Result<Answer, ClientE
         answer.clock = (there - (now_ms() - took / 2), took / 2 + 1);
     }
     let mut settings = words("CONFIG GET");
-    settings.extend(rules::settings().map(str::as_bytes));
+    settings.extend(rules::settings().chain(ports::SETTINGS).map(str::as_bytes));
     let is_master = node.master.is_none();
     let mut questions = vec![
         words("INFO"),

@@ -19,6 +19,8 @@ pub(super) struct Facts {
     pub(super) sentinels: Vec<Sentinel>,
     /// The status with the newest topology, if the nodes have sentinels.
     pub(super) status: Option<Report>,
+    /// What new connections are presented with.
+    pub(super) ports: super::ports::Ports,
     /// When it was looked, in seconds since 1970.
     pub(super) now_s: i64,
     /// The age of the newest backup in seconds, if backups were to be looked at; `None` in it if there is none.

@@ -4,6 +4,7 @@
 
 mod collect;
 mod facts;
+mod ports;
 mod rules;
 #[cfg(test)]
 mod tests;

@@ -56,6 +56,7 @@ const RULES: &[(&str, Rule)] = &[
     ("save-failed", save_failed),
     ("memory-full", memory_full),
     ("memory-promised", memory_promised),
+    ("open-control-plane", open_control_plane),
     ("certificate", certificate),
     ("one-host", one_host),
     ("link-down", link_down),
@@ -340,16 +341,65 @@ fn memory_promised(facts: &Facts) -> Vec<Found> {
     all
 }
 
+fn open_control_plane(facts: &Facts) -> Vec<Found> {
+    let Some(status) = &facts.status else { return Vec::new() };
+    let direct = facts.sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
+    let states: Vec<&str> =
+        direct.chain([status]).map(|report| report.authentication.as_str()).collect();
+    let ports_if = |names: &[&str]| {
+        let applies = names.iter().any(|name| states.contains(name));
+        status
+            .sentinels
+            .iter()
+            .filter(|_| applies)
+            .map(|sentinel| sentinel.grpc_address.clone())
+            .collect()
+    };
+    let has_passwords = states.contains(&"enforced") || states.contains(&"pending");
+    [
+        found(
+            Level::Serious,
+            "the control plane is open: its gRPC ports require no authentication",
+            ports_if(&["open"]),
+            "Set a password with slotward cluster password, or set cluster-secret (docs/security.md).",
+        ),
+        found(
+            Level::Serious,
+            "the control plane is open: authentication is not enforced yet",
+            ports_if(&["pending", ""]),
+            "Every node and sentinel must be upgraded and running, or be removed. Nodes need masterauth or \
+             cluster-secret, and cluster-auth must not be optional (docs/security.md).",
+        ),
+        found(
+            Level::Serious,
+            "the nodes have a password, but sentinels accept administrative commands without one",
+            if has_passwords { facts.ports.open_sentinels.clone() } else { Vec::new() },
+            "Set requirepass on the sentinels (docs/security.md).",
+        ),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
 fn certificate(facts: &Facts) -> Vec<Found> {
     let left_days = |answer: &Answer| {
         let end: i64 = answer.text("slotward_tls_certificate_expires").parse().ok()?;
         Some((end - facts.now_s).div_euclid(DAY_S))
     };
     let within = |days: std::ops::Range<i64>| {
-        nodes_that(facts, |it| left_days(it).is_some_and(|left| days.contains(&left)))
+        let served = facts.ports.certificates.iter();
+        let served =
+            served.filter(|(_, end)| days.contains(&(end - facts.now_s).div_euclid(DAY_S)));
+        let mut ports =
+            nodes_that(facts, |it| left_days(it).is_some_and(|left| days.contains(&left)));
+        ports.extend(served.map(|(address, _)| address.clone()));
+        ports.sort();
+        ports.dedup();
+        ports
     };
-    let advice = "Put new files in the place of the old ones; nodes read them by themselves or with CONFIG \
-                  SET tls-cert-file.";
+    let advice = "Put new files in the place of the old ones; nodes and sentinels reload them, unless \
+                  tls-auto-reload-interval is 0.";
     [
         found(Level::Serious, "the TLS certificate has expired", within(i64::MIN..0), advice),
         found(Level::Serious, "the TLS certificate ends within a week", within(0..7), advice),

@@ -50,12 +50,17 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
 
 /// Two masters and their replicas on hosts of their own, and three sentinels.
 fn healthy() -> Facts {
-    let member =
-        |number| SentinelReport { address: format!("s{number}:1"), down: false, voter: true };
+    let member = |number| SentinelReport {
+        address: format!("s{number}:1"),
+        grpc_address: format!("s{number}:2"),
+        down: false,
+        voter: true,
+    };
     let master = NodeReport { address: "a:1".to_owned(), ..NodeReport::default() };
     let shard =
         ShardReport { state: "ok".to_owned(), members: vec![master], ..ShardReport::default() };
     let group = Report {
+        authentication: "enforced".to_owned(),
         leader: Some("s1:1".to_owned()),
         sentinels: (1..=3).map(member).collect(),
         shards: vec![shard],
@@ -73,7 +78,7 @@ fn healthy() -> Facts {
         sentinels: (1..=3).map(sentinel).collect(),
         status: Some(group),
         now_s: NOW,
-        backup_age_s: None,
+        ..Facts::default()
     }
 }
 
@@ -127,6 +132,10 @@ const FAULTS: &[(&str, Level, Plant)] = &[
         set(it, 1, "maxmemory", 0);
         set(it, 1, "total_system_memory", 1_900_000_000u64);
     }),
+    ("open-control-plane", Level::Serious, |it| status(it).authentication = "open".to_owned()),
+    ("open-control-plane", Level::Serious, |it| status(it).authentication = "pending".to_owned()),
+    ("open-control-plane", Level::Serious, |it| it.ports.open_sentinels.push("s1:1".to_owned())),
+    ("certificate", Level::Serious, |it| it.ports.certificates.push(("s1:2".to_owned(), NOW - 1))),
     ("certificate", Level::Serious, |it| {
         set(it, 1, "slotward_tls_certificate_expires", NOW + 3 * 86_400);
     }),

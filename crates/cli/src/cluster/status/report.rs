@@ -10,6 +10,9 @@ use super::figures::Figures;
 pub(crate) struct Report {
     /// The address of the leader.
     pub(crate) leader: Option<String>,
+    /// How the gRPC port is protected; empty before version 0.3.
+    #[serde(default)]
+    pub(crate) authentication: String,
     /// The Raft term.
     pub(crate) term: u64,
     /// The topology's version.
@@ -38,6 +41,9 @@ pub(crate) struct Report {
 pub(crate) struct SentinelReport {
     /// Where it serves.
     pub(crate) address: String,
+    /// Where nodes and sentinels reach it.
+    #[serde(default)]
+    pub(crate) grpc_address: String,
     /// Whether it is silent.
     pub(crate) down: bool,
     /// Whether it counts towards the majority.
@@ -266,6 +272,7 @@ mod tests {
 
     fn group(version: u64, down: &[bool]) -> Report {
         let sentinel = |(index, down): (usize, &bool)| SentinelReport {
+            grpc_address: String::new(),
             address: format!("s:{index}"),
             down: *down,
             voter: index < 3,

@@ -315,9 +315,9 @@ impl Agent {
                 self.step(NodeEvent::SentinelDown(id));
             }
             Input::Sentinels(addresses) => {
-                let tls = self.node.security.of_cluster(&self.node.live.load().settings);
+                let connector = self.node.security.connector(&self.node.live.load().settings);
                 let sentinels = addresses.iter().filter_map(|address| {
-                    Sentinel::new(address, tls.clone())
+                    Sentinel::new(address, connector.clone())
                         .inspect_err(|error| tracing::warn!("sentinel {address}: {error:#}"))
                         .ok()
                 });

@@ -52,10 +52,11 @@ pub(super) async fn to_join(
 /// The newest topology that they know. Most of them have to answer: a node that gives up its role serves nothing
 /// until it has a lease from them.
 async fn ask_all(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> Result<Topology, String> {
-    let tls = node.security.of_cluster(&node.live.load().settings);
+    let connector = node.security.connector(&node.live.load().settings);
     let mut asked = JoinSet::new();
     for at in &sentinel_group.sentinels {
-        let sentinel = Sentinel::new(at, tls.clone()).map_err(|error| format!("ERR {error:#}"))?;
+        let sentinel =
+            Sentinel::new(at, connector.clone()).map_err(|error| format!("ERR {error:#}"))?;
         asked.spawn(async move { sentinel.topology(PATIENCE).await });
     }
     let answers: Vec<Topology> = asked.join_all().await.into_iter().flatten().collect();

@@ -17,7 +17,9 @@ use super::SentinelGroup;
 const STATE: (&str, &str) = ("slotward-node-", ".state");
 const LOCK: (&str, &str) = ("slotward-node-", ".lock");
 /// What else it keeps: its group of sentinels, its own sentinel, what it decided alone, what all nodes have alike.
-const KEPT: [(&str, &str); 6] = [
+const KEPT: [(&str, &str); 8] = [
+    ("slotward-keys-", ""),
+    ("slotward-password-", ""),
     ("slotward-cluster-", ".bin"),
     ("slotward-sentinels-", ""),
     ("slotward-sentinel-", ""),
@@ -44,8 +46,14 @@ fn ports(dir: &Path, (before, after): Kind) -> std::io::Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Gives the files of a node that had another port the number of the one that it has now.
+/// Gives the files of a node that had another port the number of the one that it has now, and makes them private.
 pub(super) fn follow_port(dir: &Path, settings: &Settings) -> std::io::Result<()> {
+    // Version 0.2 created them with the umask.
+    for kind in KEPT {
+        for port in ports(dir, kind).unwrap_or_default() {
+            slotward_system::make_private(&dir.join(name(kind, port)));
+        }
+    }
     let port = settings.own_port();
     if !dir.join(name(STATE, port)).exists() && !take_over(dir, settings)? {
         return Ok(());

@@ -64,6 +64,8 @@ pub struct SentinelSeat {
     pub seeds: Vec<SentinelAddress>,
     /// To be told the group's name and where those who vote are reached: at first, and when that changes.
     pub on_group: HearOfGroup,
+    /// The node's certificates and keys.
+    pub connector: slotward_auth::Connector,
 }
 
 /// A sentinel that lives in this process.
@@ -356,6 +358,7 @@ fn start_sentinel(
             .bus_port()
             .context("the cluster bus would have a port above 65535: set cluster-port")?,
         seeds,
+        connector: node.security.connector(&settings),
         on_group: Box::new(move |group, members| {
             voters.send_replace(Some((group.to_owned(), members.to_vec())));
         }),
@@ -417,8 +420,8 @@ async fn carry_over(
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
     let registration = registration(&settings, local.member(), Some(circle));
-    let tls = node.security.of_cluster(&settings);
-    let sentinels = circle.sentinels.iter().map(|at| Sentinel::new(at, tls.clone()));
+    let connector = node.security.connector(&settings);
+    let sentinels = circle.sentinels.iter().map(|at| Sentinel::new(at, connector.clone()));
     let sentinels = sentinels.collect::<anyhow::Result<Vec<_>>>();
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;
     let (me, id) = (registration.member, registration.member.node);

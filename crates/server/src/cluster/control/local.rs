@@ -86,7 +86,7 @@ impl LocalAuthority {
         apply(&mut next, index, entry)?;
         if next != *topology {
             let bytes = postcard::to_allocvec(&next).map_err(std::io::Error::other)?;
-            slotward_system::replace(&self.path, &bytes)?;
+            slotward_system::replace_private(&self.path, &bytes)?;
             *topology = next;
         }
         drop(topology);

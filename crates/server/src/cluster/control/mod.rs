@@ -440,13 +440,13 @@ fn connect(
         stop_wait: Millis(STOP_WAIT.as_millis() as u64),
         followers: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };
-    let tls = node.security.of_cluster(&node.live.load().settings);
+    let connector = node.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let sentinels = {
         let _inside = runtime.enter();
         sentinels
             .iter()
-            .map(|at| Sentinel::new(at, tls.clone()))
+            .map(|at| Sentinel::new(at, connector.clone()))
             .collect::<anyhow::Result<Vec<_>>>()?
     };
     let node = Arc::clone(node);

@@ -183,6 +183,7 @@ impl DataPlaneControl {
             Order::TakeCommon(CommonKind::Indexes, Common { version, payload }) => {
                 node.barrier.run(|| node.search.take_common(version, &payload)).await;
             }
+            Order::TakeCommon(CommonKind::AuthKeys, common) => node.adopt_keys(&common),
             Order::Empty { answer, to } => {
                 let answer = self.empty().await.and(answer);
                 // The client may have gone.

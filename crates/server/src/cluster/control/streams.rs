@@ -1,20 +1,21 @@
 //! The streams to the sentinels: one task each, which opens its stream again whenever it ends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use slotward_auth::{Connector, Keyring};
 use slotward_cluster::{Member, Topology};
 use slotward_config::SentinelAddress;
 use slotward_failover::{Entry, NodeEvent, Outcome, ToSentinel};
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::control::{
-    GetHistoryRequest, GetStatusRequest, GetTopologyRequest, NodeMessage, ProposeRequest,
-    RebuildRequest,
+    AuthAnnouncement, GetHistoryRequest, GetStatusRequest, GetTopologyRequest, NodeMessage,
+    ProposeRequest, RebuildRequest,
 };
 use slotward_proto::{FromNode, FromSentinel};
-use slotward_tls::{Connector, Tls};
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -42,6 +43,9 @@ const BYTES_PER_SECOND: usize = 64 << 10;
 /// Heartbeats whose answers are waited for, and answers that are remembered.
 const SENT_MAX: usize = 64;
 const ANSWERS: usize = 8;
+
+const CLOSED: &str = "it closed the connection. If that lasts, check masterauth, cluster-secret, tls-cluster and \
+                      its protected-mode; its log has the cause";
 
 /// An open stream to a sentinel.
 #[derive(Debug)]
@@ -92,13 +96,11 @@ pub(super) struct Sentinel {
     /// For what would hold up heartbeats. It connects when it is first used.
     large: Channel,
     name: Arc<str>,
+    keyring: Arc<Keyring>,
 }
 
 impl Sentinel {
-    pub(super) fn new(
-        address: &SentinelAddress,
-        tls: Option<Arc<Tls>>,
-    ) -> anyhow::Result<Sentinel> {
+    pub(super) fn new(address: &SentinelAddress, connector: Connector) -> anyhow::Result<Sentinel> {
         let name = format!("{}:{}", address.host, address.grpc_port);
         let host = if address.host.contains(':') && !address.host.starts_with('[') {
             format!("[{}]", address.host)
@@ -109,8 +111,13 @@ impl Sentinel {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);
-        let open = || endpoint.connect_with_connector_lazy(Connector(tls.clone()));
-        Ok(Sentinel { channel: open(), large: open(), name: name.into() })
+        let open = || endpoint.connect_with_connector_lazy(connector.clone());
+        Ok(Sentinel {
+            channel: open(),
+            large: open(),
+            name: name.into(),
+            keyring: connector.keyring,
+        })
     }
 
     /// Its gRPC address.
@@ -121,7 +128,7 @@ impl Sentinel {
     /// Keeps a stream to the sentinel for as long as somebody listens at `inbox`.
     pub(super) async fn keep_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
         let mut pause = RETRY.0;
-        let mut said = false;
+        let mut said = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
             let ended = self.converse(member, &inbox).await;
@@ -135,17 +142,16 @@ impl Sentinel {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
                     pause = RETRY.0;
-                    said = false;
+                    said.clear();
                 }
                 Err(status) => {
-                    if !said {
-                        tracing::warn!(
-                            "sentinel {} does not answer: {}",
-                            self.name,
-                            status.message()
-                        );
+                    let why = match status.code() {
+                        tonic::Code::Unknown | tonic::Code::Cancelled => CLOSED,
+                        _ => status.message(),
+                    };
+                    if said.insert(why.to_owned()) {
+                        tracing::warn!("sentinel {} does not answer: {why}", self.name);
                     }
-                    said = true;
                 }
             }
             tokio::time::sleep(pause).await;
@@ -162,7 +168,8 @@ impl Sentinel {
         let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
-        let opening = client.attach(ReceiverStream::new(outgoing));
+        let opening =
+            client.attach(ReceiverStream::new(outgoing).map(announcing(Arc::clone(&self.keyring))));
         let timed_out = |_| tonic::Status::deadline_exceeded("no answer");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
         let mut incoming = reply.into_inner();
@@ -250,6 +257,25 @@ impl Sentinel {
             Ok(Err(status)) if status.code() == tonic::Code::Unavailable => None,
             Ok(Err(_)) | Err(_) => Some((Outcome::Unknown, 0)),
         }
+    }
+}
+
+/// Adds the node's keys to a message of the stream whenever they have changed.
+fn announcing(keyring: Arc<Keyring>) -> impl FnMut(NodeMessage) -> NodeMessage {
+    let (mut is_open, mut sent) = (false, None);
+    move |mut message| {
+        if std::mem::replace(&mut is_open, true)
+            && let Some(new) = keyring.announcement().filter(|new| sent.as_ref() != Some(new))
+        {
+            let keys = new.keys.iter().map(|key| key.0.to_vec()).collect();
+            message.auth = Some(AuthAnnouncement {
+                serial: new.serial,
+                is_restricted: new.is_restricted,
+                keys,
+            });
+            sent = Some(new);
+        }
+        message
     }
 }
 

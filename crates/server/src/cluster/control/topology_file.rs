@@ -6,9 +6,7 @@
 //! slotward-cluster-<port>.bin   message Topology of control.proto, then its CRC-64 (little-endian)
 //! ```
 
-use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,11 +38,9 @@ pub(super) fn read(path: &Path) -> Option<Topology> {
 }
 
 fn write(path: &Path, topology: &Topology) -> io::Result<()> {
-    // It has the shared settings and the users' hashes. A replaced file keeps its mode.
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     let mut bytes = slotward_proto::encode_topology(topology);
     bytes.extend(crc(&bytes));
-    slotward_system::replace(path, &bytes)
+    slotward_system::replace_private(path, &bytes)
 }
 
 /// Writes each new topology, and repeats a write that failed.

@@ -29,6 +29,7 @@ pub(super) fn in_force(node: &Node, kind: CommonKind) -> u64 {
         CommonKind::Functions => node.scripts.cluster_version(),
         CommonKind::Users => node.acl.version(),
         CommonKind::Settings => node.settings_version.load(Ordering::Acquire),
+        CommonKind::AuthKeys => node.security.keys_version.load(Ordering::Acquire),
         CommonKind::Indexes => node.search.cluster_version(),
     }
 }

@@ -242,7 +242,7 @@ impl TargetConnection {
         let map = node.slot_map.load_full();
         let to = map.topology().nodes.get(&job.to.node).context("the target is not known")?;
         let (host, port) = (&to.host, to.port_for(secured));
-        let stream = timeout(PATIENCE, node.connect(secured, host, port)).await??;
+        let stream = timeout(PATIENCE, node.connect_member(secured, host, port)).await??;
         let mut target = node.log_in(stream).await?;
         let words = [
             "SLOTWARD".to_owned(),

@@ -118,9 +118,6 @@ pub(crate) fn change(
     // Published under the lock, so that two changes are seen in their order.
     node.publish_settings(&config);
     drop(config);
-    if names.contains(&"requirepass") {
-        node.acl.on_requirepass(node.commands.registry(), &node.live.load().settings);
-    }
     if node.live.load().settings.maxmemory > 0 {
         // A smaller limit holds at once, but first this command gives back what it has needed itself.
         tokio::task::spawn_local(eviction::make_room_soon(worker.clone()));

@@ -53,12 +53,33 @@ pub(crate) async fn change(
     .await
 }
 
+/// After `CONFIG SET` of a secret that the nodes share, shares the new value. The old one would return with a restart.
+pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)]) {
+    for (name, value) in pairs {
+        let Some(row) = slotward_config::find(name).filter(|row| row.secret) else { continue };
+        if !known(node).1.iter().any(|(shared, old)| shared == row.name && old != *value) {
+            continue;
+        }
+        let (client, value) = (Arc::clone(client), (*value).to_owned());
+        node.spawn_on(0, move |worker| async move {
+            let edit = |shared: &mut SharedSettings| {
+                shared
+                    .set(row.name, &value)
+                    .map_err(|error| CmdError::Other(error.to_string().into()))
+            };
+            if let Err(error) = change(&worker.node, &client, edit).await {
+                tracing::warn!(%error, "the other nodes keep their {}", row.name);
+            }
+        });
+    }
+}
+
 /// Has the cluster's settings take their place above the node's.
 pub(crate) async fn take_over(node: &Arc<Node>, common: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
-        if let Err(error) = slotward_system::replace(&path, &common.payload) {
+        if let Err(error) = slotward_system::replace_private(&path, &common.payload) {
             tracing::error!(%error, "the cluster's settings cannot be kept for the next start");
         }
         put_in_force(&worker, &SharedSettings::parse(&String::from_utf8_lossy(&common.payload)));

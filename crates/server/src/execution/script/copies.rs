@@ -70,6 +70,13 @@ impl Copies {
             effects.set_scripted(true);
             let mut locked = lock(&self.keyspace, &mut slots);
             let (now, policy) = (context.admission.now, ExpiryPolicy::Delete);
+            let allows = |access: slotward_commands::Indirect<'_>| {
+                context
+                    .conn
+                    .account
+                    .as_ref()
+                    .is_none_or(|user| user.allows(context.node, db, argv, access))
+            };
             let mut call = Call {
                 argv,
                 db: Db::new(&self.keyspace, &mut locked, db, now, policy, &data.limits),
@@ -79,6 +86,7 @@ impl Copies {
                 effects: &mut effects,
                 fieldsets: &mut self.fieldsets,
                 first_key: None,
+                allows: Some(&allows),
             };
             let outcome = run(&mut call);
             take_removals(&mut call.db, false);

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::draft::Draft;
 use super::execution::settle_subscriptions;
 use super::files::{kept_at, read_kept};
+use super::requirepass::password_rules;
 use crate::cluster::control::{self, change_common};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
@@ -75,10 +76,27 @@ async fn change_for<T>(
         let _alone = node.acl.changing.lock();
         let mut draft = node.acl.draft();
         let done = edit(&mut draft)?;
+        if draft.get(DEFAULT).is_some_and(|user| {
+            password_rules(&user) != password_rules(&node.acl.default.user.load())
+        }) {
+            node.acl.drop_pending(&node.live.load().settings);
+        }
         node.acl.asker.store(asker, Ordering::Relaxed);
         Ok((node.acl.version(), draft.text(), done))
     })
     .await
+}
+
+/// Gives all nodes the password from `CONFIG SET requirepass` when that is due. Runs as long as the node does.
+pub(crate) async fn share_password(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if node.acl.is_password_due() {
+            let _retried =
+                change_for(&node, (0, "CONFIG SET requirepass".to_owned()), false, |_| Ok(()))
+                    .await;
+        }
+    }
 }
 
 /// Gives the default user the password of the setting `recovery-password` beside those that it has, and all rights: the
@@ -115,12 +133,13 @@ pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
     node.spawn_on_applier(move |worker| async move {
         let node = &worker.node;
         let settings = node.live.load().settings.clone();
-        let users = read_kept(node.commands.registry(), &settings, &shared.payload);
-        if let Err(error) = slotward_system::replace(&kept_at(&settings), &shared.payload) {
+        let mut users = read_kept(node.commands.registry(), &settings, &shared.payload);
+        if let Err(error) = slotward_system::replace_private(&kept_at(&settings), &shared.payload) {
             tracing::error!(%error, "the cluster's users cannot be kept for the next start");
         }
         {
             let _alone = node.acl.changing.lock();
+            node.acl.merge_pending(node.commands.registry(), &settings, &mut users);
             let mut draft = node.acl.draft();
             draft.replace_all(users);
             let changes = draft.into_changes();

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use slotward_acl::{Asked, Context, Denied, Event, User};
-use slotward_commands::{CommandId, Flags, Registry};
+use slotward_commands::{CmdError, CommandId, Flags, Found, Indirect, Registry};
+use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
@@ -298,6 +299,55 @@ pub(crate) fn admit(call: &NodeCall<'_>, name: &[u8], password: &[u8]) -> Option
     account
 }
 
+impl Account {
+    /// Whether this command may access keys of a database that its arguments do not name.
+    pub(crate) fn allows(
+        &self,
+        node: &Node,
+        db: DbIndex,
+        argv: Args<'_>,
+        access: Indirect<'_>,
+    ) -> bool {
+        if self.unlimited.load(Ordering::Relaxed) {
+            return true;
+        }
+        let registry = node.commands.registry();
+        let Found::Command(id) = registry.find(argv) else { return false };
+        let asked = Asked { registry, id, argv, db: db.0, databases: node.keyspace.databases() };
+        self.user.load().allows_indirect(&asked, access)
+    }
+}
+
+impl NodeCall<'_> {
+    /// See [`Account::allows`].
+    pub(crate) fn allows(&self, db: DbIndex, access: Indirect<'_>) -> bool {
+        self.conn
+            .account
+            .as_ref()
+            .is_none_or(|account| account.allows(self.node, db, self.argv, access))
+    }
+
+    /// Requests between nodes reach any key. They are for `masteruser`, and for users with rights to all keys.
+    pub(crate) fn check_member_rights(&self) -> Result<(), CmdError> {
+        let is_member = self
+            .conn
+            .account
+            .as_ref()
+            .is_some_and(|account| *account.name == *self.live.settings.masteruser);
+        let has_all = |db| {
+            [Indirect::ReadPrefix(b""), Indirect::WritePrefix(b"")]
+                .into_iter()
+                .all(|all| self.allows(DbIndex(db), all))
+        };
+        match is_member || (0..self.node.keyspace.databases()).all(has_all) {
+            true => Ok(()),
+            false => Err(CmdError::text(
+                "NOPERM Only masteruser and users with rights to all keys may run this",
+            )),
+        }
+    }
+}
+
 impl Conn {
     /// Whether its user may do everything. False also for who has not said who it is.
     #[inline]
@@ -316,13 +366,6 @@ impl Conn {
         let known = self.rights.known.as_ref().filter(|_| is_current);
         let shortcuts = known.and_then(|grants| grants.shortcuts.get());
         !shortcuts.is_some_and(|shortcuts| shortcuts.allow(id, argv))
-    }
-
-    /// Whether its user may read all of these keys, which no argument has named.
-    pub(crate) fn may_read_all<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
-        let Some(account) = &self.account else { return true };
-        let grants = account.user.load();
-        account.unlimited.load(Ordering::Relaxed) || keys.all(|key| grants.may_read(key))
     }
 
     /// It is this user from now on.

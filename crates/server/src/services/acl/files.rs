@@ -74,7 +74,7 @@ pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, St
 /// # Errors
 /// When a step fails; the old file is there then.
 pub(super) fn save(acl: &Acl, settings: &Settings) -> io::Result<()> {
-    slotward_system::replace(Path::new(&settings.aclfile), &acl.users().text())
+    slotward_system::replace_private(Path::new(&settings.aclfile), &acl.users().text())
 }
 
 /// What `CONFIG REWRITE` writes after `user`, word by word, beside the users that included files name: nothing if the

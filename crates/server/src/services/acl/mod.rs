@@ -12,6 +12,7 @@ mod commands;
 mod draft;
 mod execution;
 mod files;
+mod requirepass;
 mod strangers;
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use slotward_config::Settings;
 
 use crate::services::clients::{Client, Clients};
 
-pub(crate) use cluster::{forget_kept, recover, take_over};
+pub(crate) use cluster::{forget_kept, recover, share_password, take_over};
 pub(crate) use commands::COMMANDS;
 use draft::Changes;
 pub(crate) use execution::admit;
@@ -126,6 +127,7 @@ pub(crate) struct Acl {
     version: AtomicU64,
     /// The client that has asked the cluster for the next change.
     asker: AtomicU64,
+    pending: Mutex<Option<requirepass::Pending>>,
 }
 
 impl Acl {
@@ -136,8 +138,12 @@ impl Acl {
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
         let kept = has_sentinels.then(|| files::kept(registry, settings)).flatten();
+        let pending = kept.as_ref().and_then(|_| requirepass::Pending::read(settings));
         let users = match kept {
-            Some(users) => users,
+            Some(mut users) => {
+                pending.iter().for_each(|pending| pending.apply(registry, &mut users));
+                users
+            }
             None => files::at_the_start(registry, settings)?,
         };
         let accounts: BTreeMap<Box<[u8]>, Arc<Account>> = users
@@ -153,6 +159,7 @@ impl Acl {
             changing: Mutex::default(),
             version: AtomicU64::new(0),
             asker: AtomicU64::new(0),
+            pending: Mutex::new(pending),
         })
     }
 
@@ -222,18 +229,9 @@ impl Acl {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Why `requirepass` cannot be changed, if it cannot.
-    pub(crate) fn keeps_password(&self) -> Option<&'static str> {
-        const SHARED: &str = "ERR CONFIG SET failed (possibly related to argument 'requirepass') - the \
-                              users are those of all nodes: ACL SETUSER default changes the password";
-        (self.version() > 0).then_some(SHARED)
-    }
-
-    /// To be called after a change of `requirepass`, which is the default user's password.
-    pub(crate) fn on_requirepass(&self, registry: &Registry, settings: &Settings) {
-        let _alone = self.changing.lock();
-        let user = User::clone(&self.default.user.load());
-        self.default.change(files::with_password(registry, user, settings));
+    /// Whether this password gives a client all rights, as the default user.
+    pub(crate) fn grants_everything(&self, password: &[u8]) -> bool {
+        self.default.unlimited.load(Ordering::Relaxed) && self.default.user.load().admits(password)
     }
 
     /// Gives users other rights, creates those that are new, ends those that are gone.

@@ -116,7 +116,7 @@ fn address(node: &Node, id: NodeId) -> Option<(String, u16)> {
 
 async fn converse(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result<()> {
     let secured = node.live.load().settings.tls_cluster;
-    let stream = timeout(PATIENCE, node.connect(secured, host, port)).await??;
+    let stream = timeout(PATIENCE, node.connect_member(secured, host, port)).await??;
     let mut client = node.log_in(stream).await?;
     client.send(&["CLIENT", "REPLY", "OFF"]).await?;
     let (stream, _) = client.into_parts();

@@ -87,7 +87,7 @@ impl Agent {
                     port: self.myself.port,
                     grpc_port,
                 };
-                Sentinel::new(&address, self.node.security.of_cluster(&settings)).ok()
+                Sentinel::new(&address, self.node.security.connector(&settings)).ok()
             });
         let sentinels: Vec<Sentinel> = own.into_iter().chain(self.by_reach()).collect();
         tokio::task::spawn_local(async move {

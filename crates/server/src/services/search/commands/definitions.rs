@@ -17,7 +17,7 @@ use super::super::execution::refusal;
 use super::super::stored::Change;
 use super::documents::Deleted;
 use super::questions;
-use super::{check_database, check_rights, find, no_index};
+use super::{check_database, check_may_change, check_rights, find, no_index};
 use crate::cluster::control::{self, ClusterChange, change_common};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
@@ -26,6 +26,18 @@ use crate::platform::clock;
 /// Changes the definitions: here, or in a cluster on all nodes. There the client is answered once the sentinels have
 /// them.
 pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandResult {
+    match *change {
+        Change::Alter { name, .. }
+        | Change::Synonyms { name, .. }
+        | Change::Remove(name)
+        | Change::Unalias(name) => {
+            check_may_change(call, name)?;
+        }
+        Change::Alias { alias, name } => {
+            check_may_change(call, alias).and(check_may_change(call, name))?
+        }
+        Change::Create { .. } | Change::Words { .. } => {}
+    }
     let search = &call.node.search;
     if !control::shares_functions(call.node) {
         search.change(change).map_err(refusal)?;
@@ -91,6 +103,7 @@ fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchEr
 pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
     let argv = call.argv;
     let index = call.node.search.find(&argv[1]).ok_or_else(|| no_index(&argv[1]))?;
+    check_may_change(call, &index.name)?;
     let skips = call.is_word(2, "SKIPINITIALSCAN");
     let at = if skips { 3 } else { 2 };
     if !call.is_word(at, "SCHEMA") {
@@ -148,16 +161,17 @@ fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
 async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandResult {
     let name = call.arg(1).to_vec();
     let index = call.node.search.find(&name).ok_or_else(|| no_index(&name))?;
+    check_may_change(call, &index.name)?;
+    if call.held.is_some() && control::shares_functions(call.node) {
+        return Err(CmdError::text(
+            "ERR The indexes of a cluster cannot be changed inside a transaction",
+        ));
+    }
     if with_documents {
         questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
     if control::shares_functions(&node) {
-        if call.held.is_some() {
-            return Err(CmdError::text(
-                "ERR The indexes of a cluster cannot be changed inside a transaction",
-            ));
-        }
         change_common(&node, call.conn.client.who(), CommonKind::Indexes, || {
             let (version, payload) = node.search.changed(&removal);
             Ok((version, payload, ()))
@@ -210,7 +224,8 @@ pub(crate) async fn drop_unused(node: &Arc<Node>) {
 
 /// `FT._LIST`
 pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
-    let indexes = call.node.search.all();
+    let mut indexes = call.node.search.all();
+    indexes.retain(|index| check_rights(call, &index.definition().prefixes).is_ok());
     call.reply.set(indexes.len());
     indexes.iter().for_each(|index| call.reply.bulk(&index.name));
     Ok(())

@@ -24,7 +24,7 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Indirect, Keys};
 use slotward_keyspace::DbIndex;
 
 use super::SearchIndex;
@@ -430,8 +430,22 @@ fn find(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> 
     Ok(index)
 }
 
+/// Fails if this is the name or alias of an index, and the user may not change all keys that it covers.
+fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
+    let Some(index) = call.node.search.find(name) else { return Ok(()) };
+    if index
+        .definition()
+        .prefixes
+        .iter()
+        .all(|prefix| call.allows(DbIndex(0), Indirect::WritePrefix(prefix)))
+    {
+        return Ok(());
+    }
+    Err(CmdError::text("NOPERM User does not have the required permissions to change the index"))
+}
+
 fn check_rights(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
-    if call.conn.may_read_all(prefixes.iter().map(|prefix| &**prefix)) {
+    if prefixes.iter().all(|prefix| call.allows(DbIndex(0), Indirect::ReadPrefix(prefix))) {
         return Ok(());
     }
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))

@@ -1,0 +1,76 @@
+//! Outgoing gRPC connections.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use slotward_tls::{Tls, Wire};
+use tokio::time::timeout;
+use tonic::codegen::{Service, http::Uri};
+
+use crate::handshake::{self, Outcome};
+use crate::keyring::Keyring;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Opens the connections of gRPC channels.
+#[derive(Debug, Clone, Default)]
+pub struct Connector {
+    /// The certificates, with `tls-cluster yes`.
+    pub tls: Option<Arc<Tls>>,
+    /// The keys of this process.
+    pub keyring: Arc<Keyring>,
+}
+
+impl Connector {
+    async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
+        let keys = self.keyring.keys();
+        let mut wire = slotward_tls::connect(self.tls.as_deref(), host, port).await?;
+        if keys.is_empty() && !self.keyring.is_enforced() {
+            return Ok(wire);
+        }
+        let binding = wire.channel_binding()?;
+        let outcome =
+            timeout(HANDSHAKE_TIMEOUT, handshake::as_client(&mut wire, &keys, &binding)).await??;
+        let why = match (outcome, self.keyring.is_enforced()) {
+            (Outcome::Mutual, _) | (Outcome::Tolerated, false) => return Ok(wire),
+            (Outcome::Unsupported, false) => {
+                return slotward_tls::connect(self.tls.as_deref(), host, port).await;
+            }
+            (Outcome::Unsupported, true) => {
+                "the peer closed the connection, or is of an older version"
+            }
+            (Outcome::Tolerated, true) => {
+                "the peer lacks the cluster's masterauth or cluster-secret"
+            }
+            (Outcome::Refused, _) => {
+                "masterauth or cluster-secret is not the cluster's, or the peer is in protected mode"
+            }
+        };
+        Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!("authentication failed: {why}"),
+        ))
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Wire>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Wire>>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, to: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move {
+            let port = to.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
+            Ok(TokioIo::new(connector.connect(to.host().unwrap_or_default(), port).await?))
+        })
+    }
+}

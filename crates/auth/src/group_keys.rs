@@ -1,0 +1,176 @@
+//! The keys in the sentinels' log, and how the leader changes them.
+//!
+//! ```text
+//! serial 1798371476319
+//! cluster HEX        any number of each
+//! password HEX
+//! retired HEX
+//! enforced yes|no    last, so that a truncated file is noticed
+//! ```
+
+use std::collections::BTreeSet;
+
+use crate::key::{Key, random};
+
+/// A member that misses more rotations than this needs the current password.
+const CLUSTER_KEYS_MAX: usize = 8;
+const PASSWORDS_MAX: usize = 32;
+const RETIRED_MAX: usize = 256;
+
+/// What all members of a group accept.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupKeys {
+    /// Rises with every change. It follows the clock, so that it also rises across a rebuilt log.
+    pub(crate) serial: u64,
+    pub(crate) enforced: bool,
+    /// Random keys, newest first.
+    pub(crate) cluster: Vec<Key>,
+    /// Derived from the passwords that the nodes have now.
+    pub(crate) passwords: Vec<Key>,
+    /// Derived from former passwords, newest first. They are refused even if a sentinel's settings still have them.
+    pub(crate) retired: Vec<Key>,
+}
+
+/// What the leader knows of all nodes and sentinels.
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    /// For each member, the serial that it has stored. `None` if it is unreachable or of an older version.
+    pub serials: Vec<Option<u64>>,
+    /// Whether the deployment has a password to protect it with.
+    pub have_secret: bool,
+    /// The keys that the nodes announce.
+    pub passwords: BTreeSet<Key>,
+    /// Whether a node of every shard has announced its keys.
+    pub cover_all_shards: bool,
+}
+
+impl GroupKeys {
+    /// Whether the group has none yet.
+    pub fn is_empty(&self) -> bool {
+        self.cluster.is_empty()
+    }
+
+    /// What the log should hold now. Keys are distributed first, and enforced when every member has stored them.
+    #[must_use]
+    pub fn next(&self, members: &Members, now_ms: u64) -> GroupKeys {
+        let mut next = self.clone();
+        if self.is_empty() {
+            if !members.have_secret || members.serials.contains(&None) {
+                return next;
+            }
+            next.cluster.push(Key(random()));
+            next.enforced = members.serials.len() == 1;
+        } else if members.serials.iter().all(|serial| *serial == Some(self.serial)) {
+            next.enforced = true;
+            next.cluster.truncate(1);
+        }
+        let is_unused =
+            |key: &mut Key| members.cover_all_shards && !members.passwords.contains(key);
+        let unused: Vec<Key> = next.passwords.extract_if(.., is_unused).collect();
+        if !unused.is_empty() {
+            // The old password was enough to fetch the old cluster key.
+            next.cluster.insert(0, Key(random()));
+            next.retired.splice(..0, unused);
+        }
+        next.passwords.extend(members.passwords.iter().filter(|key| !self.passwords.contains(key)));
+        next.retired.retain(|key| !members.passwords.contains(key));
+        next.cluster.truncate(CLUSTER_KEYS_MAX);
+        next.passwords.truncate(PASSWORDS_MAX);
+        next.retired.truncate(RETIRED_MAX);
+        let highest = members.serials.iter().flatten().copied().fold(self.serial, u64::max);
+        if next != *self || highest > self.serial {
+            next.serial = highest.saturating_add(1).max(now_ms);
+        }
+        next
+    }
+
+    /// The form in the log and on disk.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut text = format!("serial {}\n", self.serial);
+        for (name, keys) in
+            [("cluster", &self.cluster), ("password", &self.passwords), ("retired", &self.retired)]
+        {
+            text.extend(keys.iter().map(|key| format!("{name} {}\n", key.to_hex())));
+        }
+        text += if self.enforced { "enforced yes\n" } else { "enforced no\n" };
+        text.into_bytes()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<GroupKeys> {
+        let mut keys = GroupKeys::default();
+        for line in str::from_utf8(bytes).ok()?.lines() {
+            match line.split_once(' ')? {
+                ("serial", number) => keys.serial = number.parse().ok()?,
+                ("cluster", key) => keys.cluster.push(Key::from_hex(key)?),
+                ("password", key) => keys.passwords.push(Key::from_hex(key)?),
+                ("retired", key) => keys.retired.push(Key::from_hex(key)?),
+                ("enforced", word @ ("yes" | "no")) => {
+                    return Some(GroupKeys { enforced: word == "yes", ..keys });
+                }
+                _ => return None,
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: Key = Key([1; 32]);
+    const NEW: Key = Key([2; 32]);
+
+    fn members(keys: &GroupKeys, other: Option<u64>, password: Key) -> Members {
+        let serials = vec![Some(keys.serial), other];
+        Members { serials, have_secret: true, passwords: [password].into(), cover_all_shards: true }
+    }
+
+    fn step(keys: &GroupKeys, other: Option<u64>, password: Key) -> GroupKeys {
+        keys.next(&members(keys, other, password), 0)
+    }
+
+    fn enforced() -> GroupKeys {
+        step(&step(&GroupKeys::default(), Some(0), OLD), Some(1), OLD)
+    }
+
+    #[test]
+    fn enforcement_waits_for_every_member_and_then_stays() {
+        assert!(step(&GroupKeys::default(), None, OLD).is_empty());
+        let distributed = step(&GroupKeys::default(), Some(0), OLD);
+        assert!(!distributed.enforced);
+        assert_eq!(step(&distributed, Some(0), OLD), distributed);
+        let keys = enforced();
+        assert!(keys.enforced);
+        assert_eq!(keys.next(&Members { serials: vec![None], ..Members::default() }, 9), keys);
+    }
+
+    #[test]
+    fn an_absent_member_keeps_its_cluster_key_but_not_the_old_password() {
+        let before = enforced();
+        let rotated = step(&before, None, NEW);
+        assert_eq!((&rotated.passwords[..], &rotated.retired[..]), (&[NEW][..], &[OLD][..]));
+        assert_eq!(step(&rotated, None, NEW).cluster[1..], before.cluster);
+        assert_eq!(step(&rotated, Some(rotated.serial), NEW).cluster, rotated.cluster[..1]);
+    }
+
+    #[test]
+    fn the_password_of_a_silent_shard_stays() {
+        let keys = enforced();
+        let some = Members { cover_all_shards: false, ..members(&keys, None, NEW) };
+        assert_eq!(keys.next(&some, 0).passwords, [OLD, NEW]);
+    }
+
+    #[test]
+    fn a_restored_log_overtakes_what_members_have_stored() {
+        assert_eq!(step(&enforced(), Some(70), OLD).serial, 71);
+    }
+
+    #[test]
+    fn only_the_whole_text_is_read() {
+        let keys = step(&enforced(), None, NEW);
+        let text = keys.encode();
+        assert_eq!(GroupKeys::decode(&text), Some(keys));
+        assert!((0..text.len() - 1).all(|len| GroupKeys::decode(&text[..len]).is_none()));
+    }
+}

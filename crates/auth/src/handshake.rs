@@ -1,0 +1,179 @@
+//! Challenge and response with HMAC-SHA-256: the mutual authentication of ISO/IEC 9798-4.
+//!
+//! ```text
+//! client → MAGIC nonce
+//! server → MAGIC nonce
+//! client → count, and for each of its keys HMAC(key, "client" nonces binding)
+//! server → PROVED HMAC(key, "server" nonces binding)  |  TOLERATED  |  REFUSED
+//! ```
+//!
+//! The client proves first, so connecting to the port yields nothing to guess passwords against. Under TLS `binding` is
+//! the session's exporter value (RFC 9266), so a proof cannot be relayed to another session.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::key::{BYTES, Key, random};
+use crate::keyring::Keyring;
+
+/// Differs from the HTTP/2 preface, which older versions and peers without keys begin with.
+pub(crate) const MAGIC: [u8; 8] = *b"SWAUTH1\n";
+const PROVED: u8 = 1;
+const TOLERATED: u8 = 2;
+const REFUSED: u8 = 3;
+const TAGS_MAX: usize = 64;
+
+/// How a handshake ends for the client.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// Both have proved a key.
+    Mutual,
+    /// They share no key, and the server goes on all the same.
+    Tolerated,
+    Refused,
+    /// The server is of an older version, and the connection is unusable.
+    Unsupported,
+}
+
+fn client_tags(keys: &[Key], transcript: &[u8]) -> Vec<u8> {
+    keys.iter().take(TAGS_MAX).flat_map(|key| key.sign(&[b"client", transcript].concat())).collect()
+}
+
+/// The key that the client has proved, and the server's tag.
+fn server_tag(keys: &[Key], transcript: &[u8], tags: &[u8]) -> Option<(Key, Vec<u8>)> {
+    let tags = &tags[..tags.len().min(TAGS_MAX * BYTES)];
+    let key = keys.iter().find(|key| key.has_signed(&[b"client", transcript].concat(), tags))?;
+    Some((*key, key.sign(&[b"server", transcript].concat())))
+}
+
+fn is_server_tag(keys: &[Key], transcript: &[u8], tag: &[u8]) -> bool {
+    tag.len() == BYTES
+        && keys.iter().any(|key| key.has_signed(&[b"server", transcript].concat(), tag))
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), head: &[u8], body: &[u8]) -> io::Result<()> {
+    stream.write_all(&[head, body].concat()).await?;
+    stream.flush().await
+}
+
+pub(crate) async fn receive<const N: usize>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+pub(crate) async fn as_client(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    keys: &[Key],
+    binding: &[u8],
+) -> io::Result<Outcome> {
+    let nonce = random();
+    send(stream, &MAGIC, &nonce).await?;
+    if receive(stream).await.ok() != Some(MAGIC) {
+        return Ok(Outcome::Unsupported);
+    }
+    let transcript = [&MAGIC[..], &nonce, &receive::<BYTES>(stream).await?, binding].concat();
+    let tags = client_tags(keys, &transcript);
+    send(stream, &[(tags.len() / BYTES) as u8], &tags).await?;
+    Ok(match stream.read_u8().await? {
+        PROVED if is_server_tag(keys, &transcript, &receive::<BYTES>(stream).await?) => {
+            Outcome::Mutual
+        }
+        TOLERATED => Outcome::Tolerated,
+        _ => Outcome::Refused,
+    })
+}
+
+/// Continues after the client's [`MAGIC`]. Returns the key that the client has proved.
+pub(crate) async fn as_server(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    keys: &[Key],
+    binding: &[u8],
+    tolerates: bool,
+) -> io::Result<Option<Key>> {
+    let nonce = random();
+    let transcript = [&MAGIC[..], &receive::<BYTES>(stream).await?, &nonce, binding].concat();
+    send(stream, &MAGIC, &nonce).await?;
+    let mut tags = vec![0; usize::from(stream.read_u8().await?) * BYTES];
+    stream.read_exact(&mut tags).await?;
+    match server_tag(keys, &transcript, &tags) {
+        Some((key, tag)) => send(stream, &[PROVED], &tag).await.map(|()| Some(key)),
+        None => {
+            send(stream, &[if tolerates { TOLERATED } else { REFUSED }], &[]).await.map(|()| None)
+        }
+    }
+}
+
+/// Has a node prove its identity on its client port, before it is sent a password or data.
+///
+/// The proof covers the node's id, so a process that took over its address cannot have another node answer.
+#[derive(Debug)]
+pub struct Challenge {
+    keys: Vec<Key>,
+    transcript: Vec<u8>,
+    /// What to send: a nonce and the client's tags.
+    pub request: Vec<u8>,
+}
+
+impl Challenge {
+    /// A challenge for the node with this id.
+    pub fn new(keyring: &Keyring, node_id: &[u8]) -> Challenge {
+        let (keys, nonce) = (keyring.keys(), random());
+        let transcript = [b"node", &nonce[..], node_id].concat();
+        let request = [&nonce[..], &client_tags(&keys, &transcript)].concat();
+        Challenge { keys, transcript, request }
+    }
+
+    /// Whether the reply proves it.
+    pub fn is_met_by(&self, reply: &[u8]) -> bool {
+        is_server_tag(&self.keys, &self.transcript, reply)
+    }
+}
+
+/// The reply to a [`Challenge`], if a member has made it for this node.
+pub fn answer_challenge(keyring: &Keyring, own_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
+    let (nonce, tags) = request.split_at_checked(BYTES)?;
+    server_tag(&keyring.keys(), &[b"node", nonce, own_id].concat(), tags).map(|(_, tag)| tag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_common_key_in_the_same_session_counts() {
+        let [a, b, c] = [1, 2, 3].map(|byte| Key([byte; BYTES]));
+        for (why, keys, binding, tolerates, want) in [
+            ("one key in common", [c, b], b"1", false, (Outcome::Mutual, Some(b))),
+            ("none in common", [c, c], b"1", false, (Outcome::Refused, None)),
+            ("not enforced yet", [c, c], b"1", true, (Outcome::Tolerated, None)),
+            ("relayed from another TLS session", [a, b], b"2", false, (Outcome::Refused, None)),
+        ] {
+            let (mut near, mut far) = tokio::io::duplex(4096);
+            let server = async {
+                assert_eq!(receive(&mut far).await?, MAGIC);
+                as_server(&mut far, &[a, b], b"1", tolerates).await
+            };
+            assert_eq!(
+                tokio::try_join!(as_client(&mut near, &keys, binding), server).unwrap(),
+                want,
+                "{why}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_proof_cannot_be_reflected_replayed_or_given_by_another_node() {
+        let keyring = Keyring::default();
+        keyring.invite(b"secret");
+        let challenge = Challenge::new(&keyring, b"a");
+        let reply = answer_challenge(&keyring, b"a", &challenge.request).unwrap();
+        assert!(challenge.is_met_by(&reply));
+        assert!(!challenge.is_met_by(&challenge.request[BYTES..]));
+        assert!(!Challenge::new(&keyring, b"a").is_met_by(&reply));
+        assert_eq!(answer_challenge(&keyring, b"b", &challenge.request), None);
+    }
+}

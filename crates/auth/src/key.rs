@@ -1,0 +1,56 @@
+//! Keys for HMAC-SHA-256.
+
+use std::fmt;
+use std::num::NonZeroU32;
+
+use ring::rand::SystemRandom;
+use ring::{hmac, pbkdf2};
+
+/// The length of a key, a nonce and a tag.
+pub(crate) const BYTES: usize = 32;
+/// Both are part of the protocol. The salt is fixed, since a new member knows nothing of its cluster.
+const SALT: &[u8] = b"slotward member authentication 1";
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
+
+/// A secret that members share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key(pub [u8; BYTES]);
+
+impl Key {
+    /// Derives it with PBKDF2, which takes tens of milliseconds.
+    pub(crate) fn from_password(password: &[u8]) -> Key {
+        let mut key = [0; BYTES];
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, SALT, password, &mut key);
+        Key(key)
+    }
+
+    pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), message).as_ref().to_vec()
+    }
+
+    /// Whether one of the concatenated tags is this key's. Each is compared in constant time.
+    pub(crate) fn has_signed(&self, message: &[u8], tags: &[u8]) -> bool {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
+        tags.chunks_exact(BYTES).any(|tag| hmac::verify(&key, message, tag).is_ok())
+    }
+
+    pub(crate) fn to_hex(self) -> String {
+        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    pub(crate) fn from_hex(text: &str) -> Option<Key> {
+        let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+        bytes?.try_into().ok().map(Key)
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Key(redacted)")
+    }
+}
+
+pub(crate) fn random() -> [u8; BYTES] {
+    ring::rand::generate(&SystemRandom::new()).expect("the system has random numbers").expose()
+}

@@ -1,0 +1,212 @@
+//! The keys of one process: those of its settings, and those of its group.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::{fmt, fs, io};
+
+use parking_lot::Mutex;
+
+use crate::group_keys::GroupKeys;
+use crate::key::Key;
+
+/// The setting `cluster-auth`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// Peers must authenticate once the group has decided so.
+    #[default]
+    Auto,
+    /// They must from the start.
+    Required,
+    /// They need not.
+    Optional,
+}
+
+impl Mode {
+    /// The mode for a value of the setting.
+    pub fn named(name: &str) -> Mode {
+        match name {
+            "required" => Mode::Required,
+            "optional" => Mode::Optional,
+            _ => Mode::Auto,
+        }
+    }
+}
+
+/// What the settings of a process say.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// Passwords that prove membership. Empty ones are ignored.
+    pub passwords: Vec<Vec<u8>>,
+    /// Whether the nodes are known to require authentication of their clients.
+    pub is_restricted: bool,
+    /// When peers must authenticate.
+    pub mode: Mode,
+    /// Whether unknown hosts are refused as long as peers need not authenticate.
+    pub protected_mode: bool,
+}
+
+/// What a node reports to its sentinels.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Announcement {
+    /// The serial of the group's keys on its disk.
+    pub serial: u64,
+    /// As in [`Credentials`].
+    pub is_restricted: bool,
+    /// Derived from its passwords.
+    pub keys: Vec<Key>,
+}
+
+/// Credentials with their keys, which are derived outside the keyring's lock.
+#[derive(Default)]
+struct Derived(Credentials, OnceLock<Vec<Key>>);
+
+impl Derived {
+    fn keys(&self) -> &[Key] {
+        self.1.get_or_init(|| {
+            let mut passwords: Vec<_> =
+                self.0.passwords.iter().filter(|one| !one.is_empty()).collect();
+            passwords.sort();
+            passwords.dedup();
+            passwords.into_iter().map(|password| Key::from_password(password)).collect()
+        })
+    }
+
+    fn update(self: &mut Arc<Self>, credentials: Credentials) {
+        if self.0 != credentials {
+            *self = Arc::new(Derived(credentials, OnceLock::new()));
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+struct State {
+    own: Arc<Derived>,
+    invitation: Arc<Derived>,
+    group: Arc<GroupKeys>,
+    stored_serial: u64,
+}
+
+/// A node and the sentinel inside it share one.
+#[derive(Default)]
+pub struct Keyring {
+    state: Mutex<State>,
+    /// Locked while the file is written.
+    path: Mutex<Option<PathBuf>>,
+}
+
+impl Keyring {
+    /// Reads the group's keys from this file, and stores them there from now on.
+    ///
+    /// # Errors
+    /// When the file exists and cannot be read: to go on without it would turn authentication off.
+    pub fn load(&self, path: PathBuf) -> io::Result<()> {
+        let unusable = |why: &dyn fmt::Display| {
+            let advice = "restore it, or delete it and join again with the cluster's password";
+            io::Error::other(format!("cannot read {} ({why}): {advice}", path.display()))
+        };
+        match fs::read(&path) {
+            Ok(bytes) => {
+                let group = GroupKeys::decode(&bytes).ok_or_else(|| unusable(&"it is damaged"))?;
+                let mut state = self.state.lock();
+                (state.stored_serial, state.group) = (group.serial, Arc::new(group));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(unusable(&error)),
+        }
+        *self.path.lock() = Some(path);
+        Ok(())
+    }
+
+    /// Applies the settings.
+    pub fn configure(&self, credentials: Credentials) {
+        self.state.lock().own.update(credentials);
+    }
+
+    /// Adds the password of a sentinel that is about to adopt this node.
+    pub fn invite(&self, password: &[u8]) {
+        let credentials =
+            Credentials { passwords: vec![password.to_vec()], ..Credentials::default() };
+        self.state.lock().invitation.update(credentials);
+    }
+
+    /// Applies the keys from the sentinels' log, if they are newer.
+    pub fn adopt(&self, payload: &[u8]) {
+        let Some(mut group) = GroupKeys::decode(payload) else { return };
+        let mut state = self.state.lock();
+        if group.serial > state.group.serial {
+            if group.enforced && !state.group.enforced {
+                tracing::info!("nodes and sentinels must authenticate to each other from now on");
+            }
+            group.enforced |= state.group.enforced;
+            state.group = Arc::new(group);
+        }
+    }
+
+    /// Derives new keys and stores those of the group, in the background. To be called regularly, inside a runtime.
+    pub fn maintain(self: &Arc<Self>) {
+        let state = self.snapshot();
+        let is_due = state.own.1.get().is_none() || state.stored_serial != state.group.serial;
+        if is_due && !self.path.is_locked() {
+            let keyring = Arc::clone(self);
+            drop(tokio::task::spawn_blocking(move || keyring.store()));
+        }
+    }
+
+    fn store(&self) {
+        let path = self.path.lock();
+        let State { own, group, stored_serial, .. } = self.snapshot();
+        own.keys();
+        let Some(path) = path.as_ref().filter(|_| stored_serial != group.serial) else { return };
+        match slotward_system::replace_private(path, &group.encode()) {
+            Ok(()) => self.state.lock().stored_serial = group.serial,
+            Err(error) => tracing::debug!("cannot write {}: {error}", path.display()),
+        }
+    }
+
+    fn snapshot(&self) -> State {
+        self.state.lock().clone()
+    }
+
+    /// The newest keys of the group that this process knows.
+    pub fn group(&self) -> Arc<GroupKeys> {
+        self.snapshot().group
+    }
+
+    /// The serial of the group's keys on disk.
+    pub fn stored_serial(&self) -> u64 {
+        self.state.lock().stored_serial
+    }
+
+    /// What to report. `None` while new keys are being derived.
+    pub fn announcement(&self) -> Option<Announcement> {
+        let State { own, stored_serial, .. } = self.snapshot();
+        let keys = own.1.get()?.clone();
+        Some(Announcement { serial: stored_serial, is_restricted: own.0.is_restricted, keys })
+    }
+
+    /// Whether peers that do not authenticate are refused.
+    pub fn is_enforced(&self) -> bool {
+        let state = self.state.lock();
+        state.own.0.mode == Mode::Required || state.own.0.mode == Mode::Auto && state.group.enforced
+    }
+
+    /// As in [`Credentials`].
+    pub fn is_in_protected_mode(&self) -> bool {
+        self.state.lock().own.0.protected_mode
+    }
+
+    /// All keys that prove membership, the preferred one first.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let State { own, invitation, group, .. } = self.snapshot();
+        let configured = own.keys().iter().chain(invitation.keys());
+        let more =
+            configured.filter(|key| !group.retired.contains(key) && !group.passwords.contains(key));
+        group.cluster.iter().chain(&group.passwords).chain(more).copied().collect()
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keyring").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,229 @@
+//! Incoming gRPC connections. A peer is authenticated before HTTP/2 begins, so no method can be left unguarded.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use slotward_tls::{Handshakes, Wire};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
+
+use crate::connector::Connector;
+use crate::handshake::{self, MAGIC};
+use crate::key::Key;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Decides which connections reach the gRPC server.
+#[derive(Debug, Default)]
+pub struct Listener {
+    security: Connector,
+    /// Protected mode lets these in.
+    known_hosts: Mutex<BTreeSet<String>>,
+    peers: Mutex<Vec<Weak<Peer>>>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+/// The other end of an open connection. Requests have it among their extensions.
+#[derive(Debug)]
+pub struct Peer {
+    key: Option<Key>,
+    /// Wakes the connection's task. `None` once the connection is revoked.
+    reader: Mutex<Option<Waker>>,
+}
+
+impl Listener {
+    /// Uses the same certificates and keys as the outgoing connections.
+    pub fn new(security: Connector) -> Listener {
+        Listener { security, ..Listener::default() }
+    }
+
+    /// Sets the names and addresses of the members' hosts.
+    pub fn set_known_hosts(&self, hosts: BTreeSet<String>) {
+        *self.known_hosts.lock() = hosts;
+    }
+
+    /// Closes the connections that would be refused now, except those of `members`.
+    pub fn revoke_stale(&self, members: &[Arc<Peer>]) {
+        let mut peers = self.peers.lock();
+        peers.retain(|peer| peer.strong_count() > 0);
+        if !self.security.keyring.is_enforced() {
+            return;
+        }
+        let keys = self.security.keyring.keys();
+        let members: BTreeSet<_> = members.iter().map(Arc::as_ptr).collect();
+        for peer in
+            peers.iter().filter(|peer| !members.contains(&peer.as_ptr())).filter_map(Weak::upgrade)
+        {
+            if peer.key.is_none_or(|key| !keys.contains(&key)) {
+                peer.reader.lock().take().into_iter().for_each(Waker::wake);
+            }
+        }
+    }
+
+    /// The admitted connections of a socket.
+    pub fn incoming(
+        self: Arc<Self>,
+        socket: TcpListener,
+    ) -> ReceiverStream<io::Result<Connection>> {
+        let (admitted, connections) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let mut handshakes = Handshakes::default();
+            loop {
+                handshakes.make_way().await;
+                let accepted = tokio::select! {
+                    accepted = socket.accept() => accepted,
+                    () = admitted.closed() => return,
+                };
+                let Ok((stream, from)) = accepted.inspect_err(|error| self.warn(error)) else {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    continue;
+                };
+                let (this, admitted) = (Arc::clone(&self), admitted.clone());
+                let task = tokio::spawn(async move {
+                    match timeout(HANDSHAKE_TIMEOUT, this.admit(stream, from)).await {
+                        Ok(Ok(connection)) => drop(admitted.send(Ok(connection)).await),
+                        Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                            this.warn(&error)
+                        }
+                        failed => tracing::debug!(%from, ?failed, "a gRPC handshake failed"),
+                    }
+                });
+                handshakes.add(task.abort_handle());
+            }
+        });
+        ReceiverStream::new(connections)
+    }
+
+    fn warn(&self, error: &io::Error) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!("refused a gRPC connection: {error}");
+        }
+    }
+
+    async fn admit(&self, stream: TcpStream, from: SocketAddr) -> io::Result<Connection> {
+        let denied =
+            |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, format!("{from}: {why}"));
+        stream.set_nodelay(true)?;
+        let mut wire =
+            match &self.security.tls {
+                Some(tls) => slotward_tls::accept_member(tls, stream).await.map_err(|error| {
+                    match error.kind() {
+                        io::ErrorKind::InvalidData => denied(&error.to_string()),
+                        _ => error,
+                    }
+                })?,
+                None => Wire::Plain(stream),
+            };
+        let head = handshake::receive(&mut wire).await?;
+        let refusal = self.refusal_without_key(from.ip().to_canonical()).await;
+        let (mut key, mut unread) = (None, head.to_vec());
+        if head == MAGIC {
+            let (keys, binding) = (self.security.keyring.keys(), wire.channel_binding()?);
+            key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none()).await?;
+            unread.clear();
+        }
+        if let (None, Some(why)) = (key, refusal) {
+            return Err(denied(why));
+        }
+        let peer = Arc::new(Peer { key, reader: Mutex::new(Some(Waker::noop().clone())) });
+        self.peers.lock().push(Arc::downgrade(&peer));
+        Ok(Connection { wire, unread, peer })
+    }
+
+    async fn refusal_without_key(&self, from: IpAddr) -> Option<&'static str> {
+        let keyring = &self.security.keyring;
+        if keyring.is_enforced() {
+            return Some(
+                "it lacks the cluster's masterauth or cluster-secret, or is of an older version",
+            );
+        }
+        let is_refused =
+            keyring.is_in_protected_mode() && !from.is_loopback() && !self.is_known(from).await;
+        is_refused.then_some(
+            "protected mode is on: set masterauth here, or protected-mode no on a trusted network",
+        )
+    }
+
+    async fn is_known(&self, from: IpAddr) -> bool {
+        let hosts = self.known_hosts.lock().clone();
+        let has_address = move |host: String| async move {
+            let found = lookup_host((host.trim_matches(['[', ']']), 0)).await;
+            found.is_ok_and(|mut addresses| addresses.any(|address| address.ip() == from))
+        };
+        let mut lookups: JoinSet<bool> = hosts.into_iter().map(has_address).collect();
+        while let Some(found) = lookups.join_next().await {
+            if found.unwrap_or(false) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// An admitted connection.
+#[derive(Debug)]
+pub struct Connection {
+    wire: Wire,
+    /// The start of the HTTP/2 preface, if that came in place of a handshake.
+    unread: Vec<u8>,
+    peer: Arc<Peer>,
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Peer>;
+
+    fn connect_info(&self) -> Arc<Peer> {
+        Arc::clone(&self.peer)
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match &mut *self.peer.reader.lock() {
+            Some(waker) => waker.clone_from(context.waker()),
+            None => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+        }
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.wire).poll_read(context, buffer);
+        }
+        let count = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(self.unread.drain(..count).as_slice());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.wire).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.wire).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.wire).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,222 @@
+//! Member authentication in a sentinel: it applies the group's keys, and as the leader it maintains them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use slotward_auth::{Announcement, Credentials, Key, Listener, Members, Mode, Peer};
+use slotward_cluster::{CommonKind, Topology};
+use slotward_config::Settings;
+use slotward_failover::{Entry, StreamId};
+use slotward_proto::control::AuthAnnouncement;
+use slotward_tls::Reloader;
+use slotward_types::NodeId;
+
+use crate::config::SentinelConfig;
+use crate::raft::{Group, Status};
+use crate::watched::Watched;
+
+const KEYS_FILE: &str = "sentinel.keys";
+const INTERVAL: Duration = Duration::from_millis(200);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const NODE_KEYS_MAX: usize = 4;
+
+/// A node's stream.
+struct Attached {
+    node: NodeId,
+    peer: Option<Arc<Peer>>,
+    /// Older versions send none.
+    announcement: Option<Announcement>,
+}
+
+#[derive(Default)]
+struct State {
+    topology: Arc<Topology>,
+    streams: BTreeMap<u64, Attached>,
+}
+
+impl State {
+    fn registered(&self) -> impl Iterator<Item = &Attached> {
+        self.streams.values().filter(|stream| self.topology.nodes.contains_key(&stream.node))
+    }
+
+    fn announcements(&self) -> impl Iterator<Item = (NodeId, &Announcement)> {
+        self.registered().filter_map(|stream| Some((stream.node, stream.announcement.as_ref()?)))
+    }
+}
+
+/// Guards the gRPC port.
+pub(crate) struct Authenticator {
+    config: SentinelConfig,
+    pub(crate) listener: Arc<Listener>,
+    state: Mutex<State>,
+}
+
+impl Authenticator {
+    pub(crate) fn open(config: &SentinelConfig) -> io::Result<Arc<Authenticator>> {
+        if config.hosted.is_none() {
+            slotward_system::make_private(&config.dir.join(KEYS_FILE));
+            config.keyring.load(config.dir.join(KEYS_FILE))?;
+            config.keyring.configure(credentials(config, config.settings.settings()));
+        }
+        let listener = Arc::new(Listener::new(config.connector()));
+        Ok(Arc::new(Authenticator { config: config.clone(), listener, state: Mutex::default() }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder of this lock panics")
+    }
+
+    /// The log may have applied newer entries already.
+    pub(crate) fn on_start(&self, topology: &Arc<Topology>) {
+        self.config.keyring.adopt(&topology.auth_keys.payload);
+        let mut state = self.state();
+        if state.topology.version < topology.version {
+            state.topology = Arc::clone(topology);
+        }
+    }
+
+    pub(crate) fn on_topology(&self, topology: &Arc<Topology>) {
+        self.config.keyring.adopt(&topology.auth_keys.payload);
+        self.state().topology = Arc::clone(topology);
+    }
+
+    pub(crate) fn on_attached(&self, stream: StreamId, node: NodeId, peer: Option<Arc<Peer>>) {
+        self.state().streams.insert(stream.0, Attached { node, peer, announcement: None });
+    }
+
+    pub(crate) fn on_announcement(&self, stream: StreamId, message: AuthAnnouncement) {
+        let AuthAnnouncement { serial, is_restricted, keys } = message;
+        let keys = keys
+            .into_iter()
+            .filter_map(|key| key.try_into().ok().map(Key))
+            .take(NODE_KEYS_MAX)
+            .collect();
+        if let Some(attached) = self.state().streams.get_mut(&stream.0) {
+            attached.announcement = Some(Announcement { serial, is_restricted, keys });
+        }
+    }
+
+    pub(crate) fn on_closed(&self, stream: StreamId) {
+        self.state().streams.remove(&stream.0);
+    }
+
+    /// The field `authentication` of the status.
+    pub(crate) fn status(&self) -> &'static str {
+        let keyring = &self.config.keyring;
+        if keyring.is_enforced() {
+            "enforced"
+        } else if self.state().announcements().any(|(_, node)| node.is_restricted) {
+            "pending"
+        } else if keyring.is_in_protected_mode() {
+            "protected-mode"
+        } else {
+            "open"
+        }
+    }
+
+    /// Runs as long as the sentinel does.
+    pub(crate) async fn run(self: Arc<Self>, group: Group, watched: Watched) {
+        let config = &self.config;
+        // Otherwise any client could make itself a member with `SENTINEL SET … auth-pass`.
+        let trusts_clients = crate::resp::requires_login(config.settings.settings());
+        let mut reloader = Reloader::new(config.settings.settings());
+        loop {
+            if trusts_clients {
+                let settings = watched.with(|state| Arc::clone(state.config.settings()));
+                config.keyring.configure(credentials(config, &settings));
+            }
+            if let (None, Some(security)) = (config.hosted, &config.security) {
+                reloader.tick(&security.tls, config.settings.settings());
+            }
+            config.keyring.maintain();
+            let status = group.status();
+            if config.keyring.is_in_protected_mode() {
+                self.listener.set_known_hosts(self.known_hosts(&status));
+            }
+            // A closed stream would start a failover. Registered nodes get the new keys on it anyway.
+            let members: Vec<_> =
+                self.state().registered().filter_map(|stream| stream.peer.clone()).collect();
+            self.listener.revoke_stale(&members);
+            if status.leading {
+                self.update_keys(&group, &status).await;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn known_hosts(&self, status: &Status) -> BTreeSet<String> {
+        let state = self.state();
+        let named =
+            self.config.peers.iter().chain(&self.config.seeds).map(|peer| peer.host.as_str());
+        let sentinels =
+            status.members.values().filter_map(|member| Some(member.grpc.rsplit_once(':')?.0));
+        let nodes = state.topology.nodes.values().map(|node| node.host.as_str());
+        named.chain(sentinels).chain(nodes).map(str::to_owned).collect()
+    }
+
+    async fn update_keys(&self, group: &Group, status: &Status) {
+        // Read first: if the keys change after this, the proposal is refused.
+        let logged = self.state().topology.auth_keys.clone();
+        let Some(members) = self.members(group, status) else { return };
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let keys = self.config.keyring.group().next(&members, now.as_millis() as u64);
+        let payload = keys.encode();
+        if !keys.is_empty() && payload != logged.payload {
+            let entry =
+                Entry::SetCommon { kind: CommonKind::AuthKeys, version: logged.version, payload };
+            let _retried = group.propose(entry, PROPOSE_TIMEOUT).await;
+        }
+    }
+
+    fn members(&self, group: &Group, status: &Status) -> Option<Members> {
+        let own = self.config.keyring.announcement()?;
+        let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
+        let named = self.config.peers.len().max(self.config.seeds.len());
+        if own.keys.is_empty() && self.config.hosted.is_none() && status.members.len() < named {
+            // Without a password, the missing sentinels could not join later.
+            serials.push(None);
+        }
+        let state = self.state();
+        let (topology, nodes): (_, BTreeMap<_, _>) =
+            (&state.topology, state.announcements().collect());
+        serials.extend(topology.nodes.keys().map(|id| nodes.get(id).map(|node| node.serial)));
+        let has_secret = |one: &Announcement| one.is_restricted && !one.keys.is_empty();
+        let is_covered =
+            |shard: &slotward_cluster::Shard| shard.members.iter().any(|id| nodes.contains_key(id));
+        Some(Members {
+            serials,
+            have_secret: nodes.values().any(|node| has_secret(node))
+                || topology.nodes.is_empty() && has_secret(&own),
+            passwords: nodes.values().flat_map(|node| &node.keys).copied().collect(),
+            cover_all_shards: !nodes.is_empty() && topology.shards.values().all(is_covered),
+        })
+    }
+}
+
+/// What a sentinel with these settings joins with.
+fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
+    let lines = &settings.sentinel;
+    let of_monitors = || lines.monitors.iter().map(|monitor| &monitor.password);
+    let of_servers = of_monitors().chain([&settings.masterauth]).collect();
+    // Applications know the sentinel's `requirepass`, so it is the last choice.
+    let choices =
+        [vec![&settings.cluster_secret], of_servers, vec![&lines.password, &settings.requirepass]];
+    let passwords =
+        choices.into_iter().find(|choice| choice.iter().any(|password| !password.is_empty()));
+    // Sentinels that meet at a monitored master do not know each other's hosts. Redis Sentinel's default is `no`, too.
+    let is_default_off =
+        !lines.monitors.is_empty() && !config.settings.is_explicit("protected-mode");
+    Credentials {
+        is_restricted: !settings.cluster_secret.is_empty()
+            || !settings.masterauth.is_empty() && settings.masteruser.is_empty()
+            || !lines.monitors.is_empty() && of_monitors().all(|password| !password.is_empty()),
+        mode: Mode::named(settings.cluster_auth),
+        protected_mode: settings.protected_mode
+            && passwords.is_none()
+            && !settings.tls_cluster
+            && !is_default_off,
+        passwords: passwords.into_iter().flatten().cloned().collect(),
+    }
+}

@@ -1,0 +1,37 @@
+//! Limits the number of connections that do not authenticate, so that they cannot use up `maxclients`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::platform::clock;
+use crate::services::clients::Client;
+
+const COUNT_MAX: usize = 256;
+/// Younger connections do not count: thousands of clients may connect at once and all be about to send `AUTH`.
+const GRACE_MS: i64 = 2000;
+
+/// The connections that are late, by id.
+#[derive(Default)]
+pub(crate) struct Unauthenticated(BTreeMap<u64, Arc<Client>>);
+
+impl Unauthenticated {
+    pub(crate) fn add(&mut self, client: Arc<Client>) {
+        if clock::unix_now().0 - client.since.0 > GRACE_MS {
+            self.0.insert(client.id, client);
+        }
+    }
+
+    /// Closes the oldest of those above the limit.
+    pub(crate) fn limit(&mut self, node: &Node) {
+        self.0.retain(|id, client| {
+            client.account.load().is_none() && node.clients.get(*id).is_some()
+        });
+        let count_max = COUNT_MAX.min(node.live.load().settings.maxclients as usize / 2);
+        while self.0.len() > count_max
+            && let Some((_, oldest)) = self.0.pop_first()
+        {
+            oldest.kill();
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Member authentication in a node: its credentials, and the check of the nodes that it connects to.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use slotward_auth::{Challenge, Credentials, Mode};
+use slotward_client::RespClient;
+use slotward_cluster::Common;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{ANSWER_PATIENCE, Node};
+use crate::platform::stream::Stream;
+
+impl Node {
+    /// Reads the keys that an earlier run has stored.
+    pub(crate) fn load_keys(&self) -> io::Result<()> {
+        self.update_credentials();
+        self.security
+            .keyring
+            .load(format!("slotward-keys-{}", self.live.load().settings.own_port()).into())
+    }
+
+    /// Applies the keys from the sentinels' log.
+    pub(crate) fn adopt_keys(&self, keys: &Common) {
+        self.security.keyring.adopt(&keys.payload);
+        self.security.keys_version.store(keys.version, Ordering::Release);
+    }
+
+    /// Applies changed settings and users to the keyring.
+    pub(crate) fn update_credentials(&self) {
+        let settings = &self.live.load().settings;
+        let has_secret = !settings.cluster_secret.is_empty();
+        let mut passwords =
+            vec![if has_secret { &settings.cluster_secret } else { &settings.masterauth }.clone()];
+        // A client with this password can read `masterauth` anyway.
+        if !has_secret && self.acl.grants_everything(&settings.requirepass) {
+            passwords.push(settings.requirepass.clone());
+        }
+        self.security.keyring.configure(Credentials {
+            passwords,
+            is_restricted: has_secret || !self.acl.grants_everything(b""),
+            mode: Mode::named(settings.cluster_auth),
+            protected_mode: settings.protected_mode && self.acl.is_open() && !settings.tls_cluster,
+        });
+    }
+
+    /// Connects to a node of the topology, and has it prove that it is that node.
+    pub(crate) async fn connect_member(
+        &self,
+        secured: bool,
+        host: &str,
+        port: u16,
+    ) -> io::Result<Stream> {
+        self.verify_member(self.connect(secured, host, port).await?, host, port).await
+    }
+
+    /// Fails if authentication is enforced and the peer is not the node that has registered this address.
+    pub(crate) async fn verify_member<S>(&self, stream: S, host: &str, port: u16) -> io::Result<S>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let keyring = &self.security.keyring;
+        if !keyring.is_enforced() {
+            return Ok(stream);
+        }
+        let (map, mut client) =
+            (self.slot_map.load_full(), RespClient::new(stream, ANSWER_PATIENCE));
+        // A node that lost its folder has the address under its old and its new id.
+        let nodes = map.topology().nodes.values();
+        for node in
+            nodes.filter(|node| node.host == host && [node.port, node.tls_port].contains(&port))
+        {
+            let challenge = Challenge::new(keyring, node.id.as_bytes());
+            let reply = client.ask(&[&b"SLOTWARD"[..], b"IDENTIFY", &challenge.request]).await?;
+            if reply.as_bytes().is_some_and(|proof| challenge.is_met_by(proof)) {
+                return Ok(client.into_parts().0);
+            }
+        }
+        Err(io::Error::other(format!(
+            "{host}:{port} has not proved that it is a member of the cluster"
+        )))
+    }
+}

@@ -1,0 +1,109 @@
+//! `CONFIG SET requirepass`.
+//!
+//! Scripts for Redis send it to one node after the other, and log in to each with the old password. So where users are
+//! shared, it first changes only this node. After [`SHARE_AFTER`] the password becomes the cluster's.
+//!
+//! ```text
+//! slotward-password-PORT   password rules, a line each: those that were replaced, then the pending ones
+//! ```
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use slotward_acl::{DEFAULT, Defaults, User, Users};
+use slotward_commands::Registry;
+use slotward_config::Settings;
+
+use super::{Acl, files};
+
+const SHARE_AFTER: Duration = Duration::from_secs(30);
+
+/// A password of the default user that only this node has yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    replaced: Vec<String>,
+    rules: String,
+    since: Instant,
+}
+
+fn path(settings: &Settings) -> PathBuf {
+    format!("slotward-password-{}", settings.own_port()).into()
+}
+
+/// The ACL rules that give a user exactly the passwords of this one.
+pub(super) fn password_rules(user: &User) -> String {
+    let all = String::from_utf8_lossy(&user.describe()).into_owned();
+    let own = all.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
+    ["resetpass"].into_iter().chain(own).collect::<Vec<_>>().join(" ")
+}
+
+impl Pending {
+    pub(super) fn read(settings: &Settings) -> Option<Pending> {
+        let text = fs::read_to_string(path(settings)).ok()?;
+        let mut replaced: Vec<String> = text.lines().map(str::to_owned).collect();
+        Some(Pending { rules: replaced.pop()?, replaced, since: Instant::now() })
+    }
+
+    pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
+        let rules = self.rules.split(' ').map(str::as_bytes);
+        if let Some(Ok(user)) =
+            users.get(DEFAULT).map(|user| user.changed(registry, Defaults::default(), rules))
+        {
+            users.insert(DEFAULT, user);
+        }
+    }
+}
+
+impl Acl {
+    /// To be called when `requirepass` is set, which is the default user's password.
+    pub(crate) fn on_requirepass(
+        &self,
+        registry: &Registry,
+        settings: &Settings,
+        has_sentinels: bool,
+    ) {
+        let _alone = self.changing.lock();
+        let old = User::clone(&self.default.user.load());
+        let new = files::with_password(registry, old.clone(), settings);
+        if has_sentinels && new != old && (self.version() > 0 || files::kept_at(settings).exists())
+        {
+            let (mut pending, rules) = (self.pending.lock(), password_rules(&new));
+            let mut replaced = pending.take().map(|before| before.replaced).unwrap_or_default();
+            replaced.push(password_rules(&old));
+            replaced.retain(|before| *before != rules);
+            let text = format!("{}\n{rules}\n", replaced.join("\n"));
+            if let Err(error) = slotward_system::replace_private(&path(settings), text.as_bytes()) {
+                tracing::error!(%error, "the new password cannot be kept for the next start");
+            }
+            *pending = Some(Pending { replaced, rules, since: Instant::now() });
+        }
+        self.default.change(new);
+    }
+
+    /// Keeps the pending password in the cluster's users, unless they have it or a newer one.
+    pub(super) fn merge_pending(
+        &self,
+        registry: &Registry,
+        settings: &Settings,
+        shared: &mut Users,
+    ) {
+        let rules = shared.get(DEFAULT).map(password_rules).unwrap_or_default();
+        if let Some(pending) =
+            self.pending.lock().as_ref().filter(|pending| pending.replaced.contains(&rules))
+        {
+            return pending.apply(registry, shared);
+        }
+        self.drop_pending(settings);
+    }
+
+    pub(super) fn drop_pending(&self, settings: &Settings) {
+        if self.pending.lock().take().is_some() {
+            let _missing = fs::remove_file(path(settings));
+        }
+    }
+
+    pub(super) fn is_password_due(&self) -> bool {
+        self.pending.lock().as_ref().is_some_and(|pending| pending.since.elapsed() > SHARE_AFTER)
+    }
+}

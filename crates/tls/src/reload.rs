@@ -1,0 +1,58 @@
+//! Reloading certificates when their files change.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+use slotward_config::Settings;
+
+use crate::rules::Tls;
+
+/// Inode and change time of each file. Copies and swapped links can keep the modification time.
+type Stamps = [Option<(u64, i64, i64)>; 6];
+
+/// Watches the files that the settings name.
+#[derive(Debug)]
+pub struct Reloader {
+    checked_at: Instant,
+    stamps: Stamps,
+}
+
+impl Reloader {
+    /// To be called before the files are first read.
+    pub fn new(settings: &Settings) -> Reloader {
+        Reloader { checked_at: Instant::now(), stamps: stamps(settings) }
+    }
+
+    /// Reloads them if `tls-auto-reload-interval` has passed and they have changed.
+    pub fn tick(&mut self, tls: &Tls, settings: &Settings) {
+        let interval = Duration::from_secs(settings.tls_auto_reload_interval);
+        if interval.is_zero() || self.checked_at.elapsed() < interval || tls.rules().is_none() {
+            return;
+        }
+        let before = std::mem::replace(self, Reloader::new(settings));
+        if before.stamps == self.stamps {
+            return;
+        }
+        // Key and certificate do not match while only one is replaced. The next change is another attempt.
+        match tls.reload(settings) {
+            Ok(()) => tracing::info!("certificates have changed and are in force"),
+            Err(error) => {
+                tracing::warn!(%error, "certificates have changed; those from before stay")
+            }
+        }
+    }
+}
+
+fn stamps(settings: &Settings) -> Stamps {
+    let files = [
+        &settings.tls_cert_file,
+        &settings.tls_key_file,
+        &settings.tls_client_cert_file,
+        &settings.tls_client_key_file,
+        &settings.tls_ca_cert_file,
+        &settings.tls_ca_cert_dir,
+    ];
+    files.map(|file| {
+        std::fs::metadata(file).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
+    })
+}
