@@ -57,8 +57,15 @@ def changed_in_8_8(command):
 
 def is_portable(command):
     """Whether the peers have its options, and survive its sizes."""
-    is_huge = command[0].startswith(("TOPK.", "CF.RESERVE")) and any(len(word) > 8 for word in command[2:])
+    is_huge = command[0].startswith(("TOPK.", "CF.RESERVE", "BF.RESERVE")) and any(len(word) > 8 for word in command[2:])
     return not EXTENSIONS & {*command} and not is_huge and not changed_in_8_8(command)
+
+
+def is_recordable(command):
+    """Whether its effect is the same on another day, and Redis Stack 7.4 has its options."""
+    if command[0] in ("TS.INCRBY", "TS.DECRBY") and "TIMESTAMP" not in command:
+        return False
+    return is_portable(command) and not (command[0].startswith("TS.") and {"*", "min,count,countnan"} & {*command})
 
 
 def is_same(command, ours, theirs):

@@ -83,3 +83,34 @@ def test_the_documented_users_work_with_a_cluster_client(cluster):
         reports.delete("app:1")
     app.execute_command("FT.DROPINDEX", "i", "DD")
     assert reports.exists(*(f"app:{n}" for n in range(20))) == 0
+
+
+@pytest.mark.parametrize("request_", ["FT.DROPINDEX i DD", "FT.SEARCH i *"])
+def test_a_waiting_request_does_not_reach_an_index_that_took_the_name(cluster, request_):
+    admin, user, keys = Client(cluster.nodes[0]), Client(cluster.nodes[0]), [f"their:{n}" for n in range(20)]
+    client = cluster.client()
+    assert all(client.hset(key, "t", "classified") for key in keys)
+    admin.check(*split("ACL SETUSER app on nopass ~own:* +@all"))
+    user.pipeline([["AUTH", "app", "x"], split("FT.CREATE i PREFIX 1 own: SCHEMA t TEXT")])
+    cluster.nodes[1].call("CLIENT", "PAUSE", 2000, "ALL")
+    user.send_all([split(request_)])
+    harness.eventually(lambda: b"cmd=" + split(request_)[0].lower() in admin.check("CLIENT", "LIST"), "the request")
+    admin.pipeline([split("FT.DROPINDEX i"), split("FT.CREATE i PREFIX 1 their: SCHEMA t TEXT")])
+    assert "classified" not in repr(user.read()) and client.exists(*keys) == 20
+    assert admin.check("FT._LIST") == [b"i"]
+
+
+def test_names_conditions_and_stale_rules(start_node):
+    node = start_node()
+    admin, user = Client(node), Client(node)
+    for line in ["ACL SETUSER app on nopass ~own:* %W~drop:* +@all", "HSET drop:1 t x", "HSET their:1 t x",
+                 "FT.CREATE theirs PREFIX 1 their: SCHEMA t TEXT", "FT.ALIASADD used theirs", "TS.CREATE own:s",
+                 "TS.CREATE their:s", "TS.CREATERULE own:s their:s AGGREGATION sum 9", "DEL their:s"]:
+        admin.check(*split(line))
+    for line in ["AUTH app x", "TS.ADD own:s 1 1", "FT.CREATE i PREFIX 1 own: SCHEMA t TEXT", "FT.ALIASADD next i"]:
+        user.check(*split(line))
+    for line in ["FT.CREATE used PREFIX 1 own: SCHEMA t TEXT", "FT.ADD i drop:1 1 REPLACE IF to_number(@t) FIELDS a 1"]:
+        assert user.call(*split(line)).startswith(b"NOPERM")
+    assert len(admin.check("ACL", "LOG")) == 2
+    admin.check(*split("FT.CREATE next PREFIX 1 their: SCHEMA t TEXT"))
+    assert admin.check("FT.INFO", "next")[1] == b"next"

@@ -41,7 +41,7 @@ def record(folder, family):
     if family == "table":
         stories = [diff_table.story(random.Random(seed), row) for seed, row in enumerate(diff_table.weighted_rows())
                    if "." in row.name and row.name.upper() in known]
-        runs = [[words for words in story if diff_table.is_portable(words)] for story in stories]
+        runs = [[words for words in story if diff_table.is_recordable(words)] for story in stories]
     else:
         first = diff_search.CREATE if family == "search" else []
         runs = [[*first, *run[:250]] for run in itertools.islice(episodes(1, known, PEER, [family]), 2)]

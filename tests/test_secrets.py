@@ -7,7 +7,7 @@ import pytest
 from secured import Secured
 from test_console_api import Page
 
-from harness import free_port, run_binary
+from harness import eventually, free_port, run_binary
 from resp import Connection
 
 WORDS = ["planted-first", "planted-second", "planted-user", "planted-secret"]
@@ -62,3 +62,21 @@ def test_blank_lines_in_a_password_file_are_ignored(tmp_path, start_node, monkey
     (tmp_path / "password").write_bytes(text)
     monkeypatch.setenv("SLOTWARD_REQUIREPASS_FILE", str(tmp_path / "password"))
     assert start_node().call("PING", password="open sesame")
+
+
+def test_refused_commands_log_no_password(start_node):
+    node = start_node("--slowlog-log-slower-than", 0)
+    connection = Connection(node.port)
+    for line in ["ACL SETUSER u <Zq", "ACL SETUSER u Zq", "ACL DRYRUN default CONFIG SET requirepass Zq",
+                 "COMMAND GETKEYS MIGRATE h 1 k 0 1 AUTH Zq", "HELLO 2 SETNAME auth AUTH u Zq", "CONFIG SET requirepas Zq"]:
+        connection.call(*line.split())
+    eventually(lambda: "requirepas " in node.log, "the audit line")
+    assert "Zq" not in node.log + repr(connection.call("SLOWLOG", "GET", 99))
+
+
+@pytest.mark.parametrize("name, line", [("a.conf", "requirepass=Zq"), ("a.conf", "requirepass\xa0Zq"),
+                                        ("a.conf", "user u on <Zq"), ("a.yaml", "requirepass: !Zq")])
+def test_start_errors_show_no_password(tmp_path, name, line):
+    (tmp_path / name).write_text(line + "\n")
+    code, out, err = run_binary("server", tmp_path / name, "--port", free_port(), "--dir", tmp_path)
+    assert code == 1 and "Zq" not in out + err

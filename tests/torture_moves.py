@@ -141,10 +141,20 @@ class Moves(World):
     def all_parcels(self):
         """What there is, read while no move ended, and how the moves were then."""
         while True:
-            states = self.states()
+            states, names = self.states(), self.names()
             parcels = [parcel for master in self.masters for parcel in self.parcels(self.operator(master))]
-            if self.states() == states:
+            # A slot changes its owner a moment before its move is reported as ended.
+            is_complete = {name for name, *_ in parcels} >= self.names() and names == self.names()
+            if self.states() == states and is_complete and self.owners_agree():
                 return states, parcels
+
+    def names(self):
+        return {name for master in self.masters for name in keys(self.operator(master))}
+
+    def owners_agree(self):
+        first, second = ([(*one[:2], one[2][1]) for one in command(self.operator(master), "CLUSTER", "SLOTS")]
+                         for master in self.masters)
+        return first == second
 
     @staticmethod
     def parcels(master):

@@ -8,9 +8,11 @@ import time
 
 import harness
 from resp import Connection, Error, Status, encode
-from torture_words import DATABASES, endless
+from torture_words import endless
 
 BATCH = 32
+# Commands drawn from the table may name any of them.
+DATABASES = 16
 # Longer than any check takes.
 PAUSE_MS = 120_000
 # Ends that come are at most a third of a second away: then nothing changes any more.

@@ -72,6 +72,19 @@ impl User {
     }
 }
 
+impl UsersError {
+    /// The same without passwords and hashes, for logs.
+    #[must_use]
+    pub fn redacted(mut self) -> UsersError {
+        if let UsersError::Rule { rule, .. } | UsersError::Parenthesis(rule) = &mut self
+            && let Some(at) = rule.find(['>', '<', '#', '!'])
+        {
+            rule.replace_range(at + 1.., "(redacted)");
+        }
+        self
+    }
+}
+
 impl Users {
     /// Reads users, each as its name and its rules, and `default` if they do not name one so.
     ///
@@ -155,7 +168,7 @@ impl Users {
                 Ok(user) => {
                     found.insert(name.into(), user);
                 }
-                Err(error) => errors += &format!("{file}:{number}: {error}. "),
+                Err(error) => errors += &format!("{file}:{number}: {}. ", error.redacted()),
             }
         }
         if !errors.is_empty() {

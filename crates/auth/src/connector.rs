@@ -26,6 +26,12 @@ pub struct Connector {
 }
 
 impl Connector {
+    /// Why authentication with this peer fails. `None` if it succeeds, or if the peer is unreachable.
+    pub async fn refusal(&self, host: &str, port: u16) -> Option<io::Error> {
+        let error = timeout(HANDSHAKE_TIMEOUT, self.connect(host, port)).await.ok()?.err()?;
+        (error.kind() == io::ErrorKind::PermissionDenied).then_some(error)
+    }
+
     async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
         let keys = self.keyring.keys();
         let mut wire = slotward_tls::connect(self.tls.as_deref(), host, port).await?;

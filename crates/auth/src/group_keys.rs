@@ -40,6 +40,8 @@ pub struct Members {
     pub have_secret: bool,
     /// The keys that the nodes announce.
     pub passwords: BTreeSet<Key>,
+    /// Those that all running nodes have announced for a while. Only this makes a retired key valid again.
+    pub unanimous: BTreeSet<Key>,
     /// Whether a node of every shard has announced its keys.
     pub cover_all_shards: bool,
 }
@@ -48,6 +50,11 @@ impl GroupKeys {
     /// Whether the group has none yet.
     pub fn is_empty(&self) -> bool {
         self.cluster.is_empty()
+    }
+
+    /// Whether the nodes have passwords.
+    pub fn has_passwords(&self) -> bool {
+        !self.passwords.is_empty()
     }
 
     /// What the log should hold now. Keys are distributed first, and enforced when every member has stored them.
@@ -64,16 +71,20 @@ impl GroupKeys {
             next.enforced = true;
             next.cluster.truncate(1);
         }
-        let is_unused =
-            |key: &mut Key| members.cover_all_shards && !members.passwords.contains(key);
+        // A node that has missed a rotation announces the old password when it returns.
+        let is_current = |key: &Key| !self.retired.contains(key) || members.unanimous.contains(key);
+        let (current, stale): (Vec<Key>, Vec<Key>) =
+            members.passwords.iter().copied().partition(is_current);
+        let is_complete = members.cover_all_shards && (stale.is_empty() || !current.is_empty());
+        let is_unused = |key: &mut Key| is_complete && !current.contains(key);
         let unused: Vec<Key> = next.passwords.extract_if(.., is_unused).collect();
         if !unused.is_empty() {
             // The old password was enough to fetch the old cluster key.
             next.cluster.insert(0, Key(random()));
             next.retired.splice(..0, unused);
         }
-        next.passwords.extend(members.passwords.iter().filter(|key| !self.passwords.contains(key)));
-        next.retired.retain(|key| !members.passwords.contains(key));
+        next.passwords.extend(current.iter().filter(|key| !self.passwords.contains(key)));
+        next.retired.retain(|key| !current.contains(key));
         next.cluster.truncate(CLUSTER_KEYS_MAX);
         next.passwords.truncate(PASSWORDS_MAX);
         next.retired.truncate(RETIRED_MAX);
@@ -123,7 +134,13 @@ mod tests {
 
     fn members(keys: &GroupKeys, other: Option<u64>, password: Key) -> Members {
         let serials = vec![Some(keys.serial), other];
-        Members { serials, have_secret: true, passwords: [password].into(), cover_all_shards: true }
+        Members {
+            serials,
+            have_secret: true,
+            passwords: [password].into(),
+            cover_all_shards: true,
+            ..Members::default()
+        }
     }
 
     fn step(keys: &GroupKeys, other: Option<u64>, password: Key) -> GroupKeys {
@@ -152,6 +169,14 @@ mod tests {
         assert_eq!((&rotated.passwords[..], &rotated.retired[..]), (&[NEW][..], &[OLD][..]));
         assert_eq!(step(&rotated, None, NEW).cluster[1..], before.cluster);
         assert_eq!(step(&rotated, Some(rotated.serial), NEW).cluster, rotated.cluster[..1]);
+    }
+
+    #[test]
+    fn a_returning_member_does_not_bring_the_old_password_back() {
+        let rotated = step(&enforced(), None, NEW);
+        assert_eq!(step(&rotated, None, OLD), rotated);
+        let agreed = Members { unanimous: [OLD].into(), ..members(&rotated, None, OLD) };
+        assert_eq!(rotated.next(&agreed, 0).passwords, [OLD]);
     }
 
     #[test]

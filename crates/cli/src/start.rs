@@ -59,6 +59,13 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     let config = find_gateway(prepare_folder(role, config)?)?;
     let settings = Arc::clone(config.settings());
     log::begin(&settings)?;
+    // Version 0.2 wrote passwords to it without changing its mode.
+    if fs::metadata(&file).is_ok_and(|file| file.is_file())
+        && read_file(&file)
+            .is_ok_and(|text| slotward_config::was_rewritten_with_secrets(&text_of(&text), &config))
+    {
+        slotward_system::make_private(Path::new(&file));
+    }
     // A data node keeps its own.
     let _pid_file = match role {
         Role::Server => None,

@@ -87,6 +87,18 @@ pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> Strin
     text
 }
 
+/// The error of a command as its line shows it. Errors quote arguments, which may be secret.
+pub fn audited_error(registry: &Registry, id: CommandId, argv: Args<'_>, error: &str) -> String {
+    match (error.split_once('\''), error.rsplit_once('\'')) {
+        (Some((before, rest)), Some((_, after)))
+            if rest != after && !registry.command(id).secrets.hidden(argv).is_empty() =>
+        {
+            format!("{before}(redacted){after}")
+        }
+        _ => error.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use slotward_resp::OwnedArgs;

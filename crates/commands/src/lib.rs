@@ -58,7 +58,7 @@ mod vector;
 mod zset;
 
 pub use arg::{Arg, ArgKind};
-pub use audit::{AuditLimit, audited_text};
+pub use audit::{AuditLimit, audited_error, audited_text};
 pub use blocking::WaitFor;
 pub use call::{Call, Indirect};
 pub use command::{Arity, CATEGORIES, Command, Deprecated, Flags, Group, Run};

@@ -40,7 +40,7 @@ impl Secrets {
     }
 
     /// Which of them are secret.
-    fn hidden(&self, argv: Args<'_>) -> Vec<usize> {
+    pub(crate) fn hidden(&self, argv: Args<'_>) -> Vec<usize> {
         match *self {
             Secrets::None => Vec::new(),
             Secrets::From(first) | Secrets::Rules(first) => (first..argv.len()).collect(),
@@ -53,7 +53,8 @@ impl Secrets {
                         .find(|(word, _)| arg.eq_ignore_ascii_case(word.as_bytes()))
                         .map_or(0, |(_, count)| *count);
                     hidden.extend((at + 1..argv.len()).take(count));
-                    at += 1 + count;
+                    // The word may have been the value of another option, with the real one behind it.
+                    at += 1;
                 }
                 hidden
             }
@@ -88,7 +89,7 @@ mod tests {
             ("a password", Secrets::From(1), "auth me it", "auth (redacted) (redacted)"),
             ("nothing there", Secrets::From(1), "auth", "auth"),
             ("by word", AUTH, "hello 3 auth a b x", "hello 3 auth (redacted) (redacted) x"),
-            ("a word that is a value", AUTH, "x key auth b", "x key (redacted) b"),
+            ("a word that is a value", AUTH, "x key auth b", "x key (redacted) (redacted)"),
             ("cut short", AUTH, "hello 3 AUTH a", "hello 3 AUTH (redacted)"),
             (
                 "by name",

@@ -39,6 +39,7 @@ pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
 pub use options::{ChunkBytes, Percentiles, Share, ShutdownOptions, Width};
 pub use rewrite::{
     for_redis, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
+    was_rewritten_with_secrets,
 };
 pub use row::{Effect, Kind, Mutability, Setting};
 pub use secrets::{REDACTED, is_secret};

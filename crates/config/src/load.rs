@@ -177,6 +177,12 @@ impl Loader<'_> {
             // The end of a line that Windows wrote.
             let value = value.trim_end_matches('\r');
             let Some(variable) = variable(key, value) else { continue };
+            // Templates leave a variable empty when the secret comes from a file.
+            if value.is_empty()
+                && variables.iter().any(|(other, _)| other.strip_suffix("_FILE") == Some(key))
+            {
+                continue;
+            }
             let place = format!("Reading the environment variable {key}");
             let words = match variable {
                 Variable::Unknown => vec![dashed(key), value.to_owned()],
@@ -324,12 +330,22 @@ pub(crate) fn has_odd_blank(text: &str) -> bool {
 
 pub(crate) const ODD_BLANK: &str = "there is a no-break space in it, where a plain one has to be";
 
+/// The name and separator in a word such as `requirepass=PASSWORD`.
+fn secret_prefix(word: &str) -> Option<&str> {
+    let (at, separator) =
+        word.char_indices().find(|(_, c)| !c.is_ascii_alphanumeric() && *c != '-')?;
+    let prefix = &word[..at + separator.len_utf8()];
+    (crate::is_secret(&word[..at]) && prefix != word).then_some(prefix)
+}
+
 fn unknown(name: &str) -> String {
     let hint = match nearest(name) {
         _ if has_odd_blank(name) => format!("; {ODD_BLANK}"),
         Some(known) => format!("; did you mean '{known}'?"),
         None => String::new(),
     };
+    let name =
+        secret_prefix(name).map_or_else(|| name.to_owned(), |prefix| format!("{prefix}(hidden)"));
     format!("Bad directive or wrong number of arguments: there is no option '{name}'{hint}")
 }
 
@@ -351,6 +367,9 @@ fn rough_words(line: &str) -> Vec<String> {
 /// The line without passwords: errors end up in logs. `words` are those of the line.
 fn without_secrets(line: &str, words: &[String]) -> String {
     let Some((name, values)) = words.split_first() else { return line.to_owned() };
+    if let Some(prefix) = secret_prefix(name) {
+        return format!("{prefix}(hidden)");
+    }
     // A password stays one where the name of its setting is misspelled.
     let row = find(name).or_else(|| nearest(name).and_then(find));
     let shown = match row.filter(|row| row.secret).map(|row| row.name) {

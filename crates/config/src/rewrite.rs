@@ -14,6 +14,11 @@ use crate::values::Lines;
 /// Stands above what the file did not name.
 const SIGNATURE: &str = "# Written by CONFIG REWRITE";
 
+/// Whether a server has added lines to this file, and it holds a password or a hash.
+pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
+    text.contains(SIGNATURE) && load_again(text, config, false).settings().has_secrets()
+}
+
 /// The text of a `redis.conf` file with the values in force: comments and order stay, a setting
 /// keeps its first line, what is not at its default and has no line is added at the end. What an included file says
 /// stays there; what is in force against it is said at the end. Of the bytes of the file [`text_of`](crate::text_of)

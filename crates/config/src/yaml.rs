@@ -120,8 +120,11 @@ impl<'a> Reader<'a> {
             Event::MappingStart(anchor, tag) => (anchor, tag, self.mapping(depth)?),
             _ => return Err(format!("line {line}: a value is expected")),
         };
-        if let Some(tag) = tag.as_deref().filter(|tag| !is_plain(tag)) {
-            return Err(format!("line {line}: nothing here reads a value with the tag {tag}"));
+        if tag.as_deref().is_some_and(|tag| !is_plain(tag)) {
+            // It may be a password, so it is not shown.
+            return Err(format!(
+                "line {line}: nothing here reads a value with a tag; quote a value that begins with !"
+            ));
         }
         let node = Rc::new(Node { line, value });
         if anchor > 0 {

@@ -102,7 +102,11 @@ impl Visitor {
             Value::Error(text) => return Err(Fault::of_reply(text)),
             reply => return Ok(Cluster::of_nodes(reply.as_str().unwrap_or_default(), address)),
         }
-        let info = self.info_at(address, "replication").await?;
+        let info = match self.info_at(address, "replication").await {
+            // A user without INFO can still work with the keys of this node.
+            Err(Fault::Forbidden(_)) => Info(String::new()),
+            info => info?,
+        };
         let master = info.get("master_host").zip(info.number("master_port"));
         if let Some((host, port)) = master.filter(|_| info.get("role") == Some("slave")) {
             let master = Address { host: host.to_owned(), port: port as u16 };

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -55,8 +56,14 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let serving = tokio::spawn(connection(Arc::clone(&site), stream, peer));
-                connections.add(serving.abort_handle());
+                let is_streaming = Arc::default();
+                let serving = tokio::spawn(connection(
+                    Arc::clone(&site),
+                    stream,
+                    peer,
+                    Arc::clone(&is_streaming),
+                ));
+                connections.add(serving.abort_handle(), is_streaming);
             }
             Err(error)
                 if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, FULL) > 0 => {}
@@ -68,31 +75,38 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
     }
 }
 
-/// The connections that there are, oldest first. They end with it.
+/// The connections that there are, oldest first, and whether each carries an event stream. They end with it.
 #[derive(Default)]
-struct Connections(VecDeque<AbortHandle>);
+struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
 
 impl Connections {
-    fn add(&mut self, connection: AbortHandle) {
+    fn add(&mut self, connection: AbortHandle, is_streaming: Arc<AtomicBool>) {
         if self.0.len() >= CONNECTIONS_MAX {
-            self.0.retain(|connection| !connection.is_finished());
+            self.0.retain(|(connection, _)| !connection.is_finished());
         }
+        // Streams belong to users who have logged in.
+        let at = self.0.iter().position(|(_, is_streaming)| !is_streaming.load(Ordering::Relaxed));
         if self.0.len() >= CONNECTIONS_MAX
-            && let Some(oldest) = self.0.pop_front()
+            && let Some((oldest, _)) = self.0.remove(at.unwrap_or(0))
         {
             oldest.abort();
         }
-        self.0.push_back(connection);
+        self.0.push_back((connection, is_streaming));
     }
 }
 
 impl Drop for Connections {
     fn drop(&mut self) {
-        self.0.iter().for_each(AbortHandle::abort);
+        self.0.iter().for_each(|(connection, _)| connection.abort());
     }
 }
 
-async fn connection<S: Site>(site: Arc<S>, stream: TcpStream, peer: SocketAddr) {
+async fn connection<S: Site>(
+    site: Arc<S>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    is_streaming: Arc<AtomicBool>,
+) {
     let mut wire = match timeout(HEAD_TIMEOUT, secure(&site.security(), stream)).await {
         Ok(Ok(wire)) => wire,
         Ok(Err(error)) => {
@@ -108,8 +122,12 @@ async fn connection<S: Site>(site: Arc<S>, stream: TcpStream, peer: SocketAddr) 
     };
     let service = service_fn(|request: hyper::Request<Incoming>| {
         let request = Request::new(request, &sender);
-        let site = Arc::clone(&site);
-        async move { Ok::<_, Infallible>(answer(&*site, &request).await.into_hyper()) }
+        let (site, is_streaming) = (Arc::clone(&site), Arc::clone(&is_streaming));
+        async move {
+            let response = answer(&*site, &request).await;
+            is_streaming.store(response.stream.is_some(), Ordering::Relaxed);
+            Ok::<_, Infallible>(response.into_hyper())
+        }
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -117,6 +135,15 @@ async fn connection<S: Site>(site: Arc<S>, stream: TcpStream, peer: SocketAddr) 
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         .serve_connection(TokioIo::new(&mut wire), service);
+    let serving = async {
+        let mut serving = std::pin::pin!(serving);
+        while site.has_console() || !is_streaming.load(Ordering::Relaxed) {
+            if let Ok(outcome) = timeout(Duration::from_secs(1), &mut serving).await {
+                return outcome;
+            }
+        }
+        Ok(())
+    };
     // What went wrong has been answered, as far as the other side listens.
     if let Ok(Err(error)) = timeout(LIFE_MAX, serving).await {
         tracing::debug!(%peer, %error, "an HTTP connection ended");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use slotward_auth::{Announcement, Credentials, Key, Listener, Members, Mode, Peer};
 use slotward_cluster::{CommonKind, Topology};
@@ -20,11 +20,14 @@ use crate::watched::Watched;
 const KEYS_FILE: &str = "sentinel.keys";
 const INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node has applied the shared settings this long after it attached.
+const CATCH_UP: Duration = Duration::from_secs(3);
 const NODE_KEYS_MAX: usize = 4;
 
 /// A node's stream.
 struct Attached {
     node: NodeId,
+    since: Instant,
     peer: Option<Arc<Peer>>,
     /// Older versions send none.
     announcement: Option<Announcement>,
@@ -83,7 +86,9 @@ impl Authenticator {
     }
 
     pub(crate) fn on_attached(&self, stream: StreamId, node: NodeId, peer: Option<Arc<Peer>>) {
-        self.state().streams.insert(stream.0, Attached { node, peer, announcement: None });
+        self.state()
+            .streams
+            .insert(stream.0, Attached { node, since: Instant::now(), peer, announcement: None });
     }
 
     pub(crate) fn on_announcement(&self, stream: StreamId, message: AuthAnnouncement) {
@@ -185,11 +190,17 @@ impl Authenticator {
         let has_secret = |one: &Announcement| one.is_restricted && !one.keys.is_empty();
         let is_covered =
             |shard: &slotward_cluster::Shard| shard.members.iter().any(|id| nodes.contains_key(id));
+        let passwords: BTreeSet<Key> =
+            nodes.values().flat_map(|node| &node.keys).copied().collect();
+        let is_settled = state.registered().all(|stream| stream.since.elapsed() > CATCH_UP);
+        let is_unanimous =
+            |key: &Key| is_settled && nodes.values().all(|node| node.keys.contains(key));
         Some(Members {
             serials,
             have_secret: nodes.values().any(|node| has_secret(node))
                 || topology.nodes.is_empty() && has_secret(&own),
-            passwords: nodes.values().flat_map(|node| &node.keys).copied().collect(),
+            unanimous: passwords.iter().copied().filter(is_unanimous).collect(),
+            passwords,
             cover_all_shards: !nodes.is_empty() && topology.shards.values().all(is_covered),
         })
     }

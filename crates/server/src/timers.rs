@@ -119,6 +119,8 @@ fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unaut
         if client.account.load().is_none()
             && !client.is(mark::MASTER)
             && node.acl.newcomer().is_none()
+            // A pause holds back AUTH, too.
+            && !node.pause.stops(false)
         {
             close_if_idle(&client, live.settings.auth_timeout);
             unauthenticated.add(client);

@@ -70,6 +70,9 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
         "there is no user '{}'",
         options.name
     );
+    let status = first.text(&["SLOTWARD", "STATUS"]).unwrap_or_default();
+    let report: Report = serde_json::from_str(&status).unwrap_or_default();
+    check_other_groups(access, &report, &nodes)?;
     let change = Change {
         access,
         name: &options.name,
@@ -77,7 +80,40 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
         deadline: Instant::now() + Duration::from_secs(options.timeout_s),
         progress: &Progress::new("Password", nodes.len() * 2),
     };
-    if options.end_old { change.end_old(&nodes) } else { change.begin(&nodes, &options.sentinels) }
+    if !options.end_old {
+        if report.has_sentinels()
+            && report.slots_assigned == 0
+            && options.sentinels.named().is_empty()
+        {
+            change.progress.note(
+                "If the sentinels log in as this user, update their auth-pass with --sentinels",
+            );
+        }
+        return change.begin(&nodes, &options.sentinels);
+    }
+    let sentinels = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
+    for address in report.dead_nodes().map(|node| &node.address).chain(sentinels) {
+        change.progress.note(&format!(
+            "Warning: the old cluster key stays valid until {address} returns or is removed"
+        ));
+    }
+    change.end_old(&nodes)
+}
+
+/// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
+fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> anyhow::Result<()> {
+    for shard in &report.shards {
+        let master = shard.members.first().map(|node| node.endpoint(access.speaks_tls()));
+        let Some(master) = master.filter(|master| !nodes.contains(master)) else { continue };
+        let reply = access.connect(&master).and_then(|mut client| client.call(&["ACL", "WHOAMI"]));
+        ensure!(
+            !matches!(reply, Err(ClientError::Refused(..))),
+            "the group {} has the same sentinels and other credentials, which this change would replace \
+             (docs/security.md)",
+            shard.name
+        );
+    }
+    Ok(())
 }
 
 /// The new password, from whoever sits there or from a pipe.
@@ -100,6 +136,9 @@ fn ask() -> anyhow::Result<String> {
     }
     read.context("the password cannot be read")?;
     let line = line.strip_suffix(b"\n").unwrap_or(&line);
+    // As in the files that the nodes read their passwords from.
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     Ok(slotward_config::text_of(line))
 }
 
@@ -163,10 +202,13 @@ impl Change<'_> {
                 let own = ["CONFIG", "SET", "masterauth", self.new];
                 let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
                 self.until(node, command, |client| Ok(setting(client, "masterauth")? == self.new))?;
+                self.progress.done(&format!("{node} logs in to others with the new password"));
+            } else {
+                self.progress.done(&format!("{node} logs in to others as another user"));
             }
-            self.progress.done(&format!("{node} logs in to others with the new password"));
         }
-        self.tell_sentinels(nodes, sentinels)
+        // Sentinels do not log in to the nodes of a cluster.
+        if self.access.nodes().is_ok() { Ok(()) } else { self.tell_sentinels(nodes, sentinels) }
     }
 
     /// A first password also closes the sentinels' gRPC ports, a moment later.

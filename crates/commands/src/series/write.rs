@@ -216,12 +216,19 @@ fn add_sample(
     over: Option<Policy>,
 ) -> Result<u64, NotAdded> {
     let found = call.db.series_mut(key).map_err(|_| NotAdded::Error(NOT_SERIES))?;
-    let series = found.ok_or(NotAdded::Absent)?;
+    let mut series = found.ok_or(NotAdded::Absent)?;
     // Each sample counts towards the open bucket of every rule.
-    let is_denied = |dest| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
+    let is_denied = |dest: &[u8]| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
     if series.rules().iter().any(|rule| is_denied(&rule.dest)) {
+        let dests: Vec<_> = series.rules().iter().map(|rule| rule.dest.clone()).collect();
         call.db.unchanged();
-        return Err(NotAdded::Error(CmdError::text("NOPERM No permissions to access a key")));
+        ties::reach(call, dests.iter().map(|dest| &**dest)).map_err(NotAdded::Needs)?;
+        for dest in &dests {
+            if ties::is_filled_by(call, dest, key.bytes) {
+                call.check_access(Indirect::Write(dest)).map_err(NotAdded::Error)?;
+            }
+        }
+        series = call.db.series_mut(key).ok().flatten().ok_or(NotAdded::Absent)?;
     }
     if sample.time < series.oldest_valid() {
         call.db.unchanged();

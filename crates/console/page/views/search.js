@@ -4,7 +4,6 @@ import { html } from '../vendor/lit-html.js';
 import { change, link } from '../data/address.js';
 import { command, post } from '../data/api.js';
 import { toId, toLine } from '../data/bytes.js';
-import { state } from '../data/cluster.js';
 import { duration, plural } from '../data/format.js';
 import { objectOf } from '../data/reply.js';
 import { Asked } from '../parts/asked.js';
@@ -72,8 +71,8 @@ export class Search {
     const { value: indexes, problem: why } = this.#indexes;
     if (why && !/unknown command|know no command/i.test(why)) return problem(why, this.#indexes.again);
     if (!indexes && !why) return loading('indexes');
-    if (!indexes?.length && (why || state.cluster?.mode === 'cluster')) {
-      return empty('There is no search here', why ? 'These servers have no commands for it.' : 'Single servers and groups have indexes, clusters not yet.');
+    if (!indexes?.length && why) {
+      return empty('There is no search here', 'These servers have no commands for it.');
     }
     if (!indexes?.length) {
       return empty('There is no index', html`An index finds hashes and JSON documents by what is in them. Make one on the command line: <code>${EXAMPLE}</code>`,

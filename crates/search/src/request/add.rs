@@ -22,6 +22,11 @@ pub struct AddRequest<'a> {
 }
 
 impl<'a> AddRequest<'a> {
+    /// Whether it has an `IF`, which reads the document.
+    pub fn has_condition(&self) -> bool {
+        self.condition.is_some()
+    }
+
     /// Reads what stands behind the key: the score, options and fields.
     ///
     /// # Errors

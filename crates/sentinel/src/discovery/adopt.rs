@@ -88,6 +88,13 @@ impl Discovery {
         sentinels: &[String],
     ) -> io::Result<()> {
         let mut link = link::open(host, *port, monitor).await?;
+        // A server without a password accepts any for a named user. It refuses the short form of AUTH.
+        if monitor.user == b"default"
+            && self.group.nodes_have_passwords()
+            && link.log_in(b"", &monitor.password).await?.is_some()
+        {
+            return Err(io::Error::other("it has no password, and the other nodes have one"));
+        }
         if !monitor.password.is_empty() {
             // The node may know only the hash of this password. Older versions reply with an error.
             link.ask(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;

@@ -45,6 +45,11 @@ impl Announced {
 }
 
 impl Group {
+    /// Whether the group's keys include a password of the nodes.
+    pub(crate) fn nodes_have_passwords(&self) -> bool {
+        self.inner.network.connector.keyring.group().has_passwords()
+    }
+
     fn announced(&self) -> MutexGuard<'_, Announced> {
         self.inner.announced.lock().expect("no holder of this lock panics")
     }

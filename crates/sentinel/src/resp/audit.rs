@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use slotward_commands::{AuditLimit, CommandId, Flags, audited_text};
+use slotward_commands::{AuditLimit, CommandId, Flags, audited_error, audited_text};
 use slotward_types::UnixMillis;
 
 use super::commands::{Call, Handled, printable};
@@ -47,7 +47,8 @@ pub(super) fn note(call: &Call<'_>, id: CommandId, done: &Handled) {
         client = session.id,
         address = session.address,
         name = session.name,
-        error = done.as_ref().err(),
+        error =
+            done.as_ref().err().map(|error| audited_error(&TABLE.registry, id, call.args, error)),
         "audit"
     );
 }

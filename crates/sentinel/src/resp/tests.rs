@@ -418,11 +418,13 @@ fn the_status_document() {
     let value: serde_json::Value = serde_json::from_str(text).unwrap();
     expect![[r#"
         {
+          "authentication": "open",
           "epoch": 3,
           "features": [
             "forced-promotion",
             "common-deltas",
-            "open-slots"
+            "open-slots",
+            "member-auth"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -477,7 +479,8 @@ fn the_status_document() {
                   "features": [
                     "forced-promotion",
                     "common-deltas",
-                    "open-slots"
+                    "open-slots",
+                    "member-auth"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -507,7 +510,8 @@ fn the_status_document() {
                   "features": [
                     "forced-promotion",
                     "common-deltas",
-                    "open-slots"
+                    "open-slots",
+                    "member-auth"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",

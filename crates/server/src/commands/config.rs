@@ -63,7 +63,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 /// Whether the value of a setting is a password.
 pub(super) fn is_secret(name: &[u8]) -> bool {
-    str::from_utf8(name).is_ok_and(slotward_config::is_secret)
+    // An unknown name may be a misspelled secret one.
+    str::from_utf8(name).ok().and_then(slotward_config::find).is_none_or(|row| row.secret)
 }
 
 fn get(call: &mut NodeCall<'_>) -> CommandResult {

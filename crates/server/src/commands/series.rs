@@ -108,7 +108,10 @@ fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a>
             |series: &FoundSeries| call.allows(call.conn.db, Indirect::Read(series.key()));
         if search.passes_over_forbidden() {
             found.retain(may_read);
-        } else if !found.iter().all(may_read) {
+        } else if !found
+            .iter()
+            .all(|series| call.requires(call.conn.db, Indirect::Read(series.key())))
+        {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
         search.reply(found, call.reply);

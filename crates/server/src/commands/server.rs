@@ -1,7 +1,7 @@
 //! What the node tells about itself, and its end.
 
 use slotward_commands::{
-    Arg, CmdError, Command, Flags, Group, command_count, command_docs, command_getkeys,
+    Arg, CmdError, Command, Flags, Group, Secrets, command_count, command_docs, command_getkeys,
     command_getkeysandflags, command_info, command_list,
 };
 
@@ -108,6 +108,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
+                    secrets: Secrets::From(3),
                     ..of_commands("getkeys", -3, "2.8.13", "Finds the keys of a command.")
                 },
                 Handler::Immediate(command_getkeys_),
@@ -115,6 +116,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
+                    secrets: Secrets::From(3),
                     ..of_commands(
                         "getkeysandflags",
                         -3,

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::collect::for_all;
-use super::facts::Facts;
-use crate::client::{self, Client};
+use super::facts::{Facts, Node};
+use crate::client::{self, Client, ClientError};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The settings that say which ports speak TLS.
-pub(super) const SETTINGS: [&str; 3] = ["tls-port", "tls-cluster", "http-port"];
+/// The settings that say which ports speak TLS, and how nodes log in to each other.
+pub(super) const SETTINGS: [&str; 5] =
+    ["masteruser", "masterauth", "tls-port", "tls-cluster", "http-port"];
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ports {
@@ -18,6 +19,8 @@ pub(super) struct Ports {
     pub(super) certificates: Vec<(String, i64)>,
     /// Sentinels that run commands without a password.
     pub(super) open_sentinels: Vec<String>,
+    /// Replicas whose master refuses their `masterauth`.
+    pub(super) refused_replicas: Vec<String>,
 }
 
 pub(super) fn probe(facts: &Facts, speaks_tls: bool) -> Ports {
@@ -25,15 +28,31 @@ pub(super) fn probe(facts: &Facts, speaks_tls: bool) -> Ports {
     let expiry = |address: &String| {
         Some((address.clone(), client::served_expiry(address, TIMEOUT)?.cast_signed()))
     };
-    let open = for_all(&facts.sentinels, |sentinel| {
-        sentinel.answer.as_ref().ok()?;
-        let mut client = Client::connect(&sentinel.address, TIMEOUT).ok()?;
-        client.call(&["ACL", "USERS"]).is_ok().then(|| sentinel.address.clone())
+    let mut sentinels: BTreeSet<&String> = facts.sentinels.iter().map(|one| &one.address).collect();
+    if !facts.is_cluster && sentinels.is_empty() {
+        sentinels.extend(
+            facts.status.iter().flat_map(|status| &status.sentinels).map(|one| &one.address),
+        );
+    }
+    let open = for_all(&Vec::from_iter(sentinels), |address| {
+        let mut client = Client::connect(address, TIMEOUT).ok()?;
+        client.call(&["ACL", "USERS"]).is_ok().then(|| (*address).clone())
     });
     Ports {
+        refused_replicas: for_all(&facts.nodes, refused_replica).into_iter().flatten().collect(),
         certificates: for_all(&addresses, expiry).into_iter().flatten().collect(),
         open_sentinels: open.into_iter().flatten().collect(),
     }
+}
+
+/// A link outlives a change of password. Only the next login shows that `masterauth` is out of date.
+fn refused_replica(node: &Node) -> Option<String> {
+    let answer = node.told()?;
+    let setting = |name| answer.setting(name).filter(|value| !value.is_empty());
+    let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
+    let reply = Client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
+    matches!(reply, Err(ClientError::Refused(_, text)) if text.starts_with("WRONGPASS"))
+        .then(|| node.address.clone())
 }
 
 fn tls_addresses(facts: &Facts, speaks_tls: bool) -> BTreeSet<String> {

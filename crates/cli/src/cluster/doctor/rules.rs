@@ -57,6 +57,7 @@ const RULES: &[(&str, Rule)] = &[
     ("memory-full", memory_full),
     ("memory-promised", memory_promised),
     ("open-control-plane", open_control_plane),
+    ("masterauth", masterauth),
     ("certificate", certificate),
     ("one-host", one_host),
     ("link-down", link_down),
@@ -227,7 +228,16 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
         those.map(|sentinel| sentinel.address.clone()).collect::<BTreeSet<String>>()
     };
     let empty = asked(&|answer| answer.as_ref().is_ok_and(is_empty));
-    let mut down = asked(&Result::is_err);
+    let is_refusal = |why: &String| why.contains("WRONGPASS") || why.contains("NOAUTH");
+    let refusing = asked(&|answer| answer.as_ref().is_err_and(is_refusal));
+    let mut down = &asked(&Result::is_err) - &refusing;
+    let what = "a sentinel refuses the password, and was not checked";
+    all.extend(found(
+        Level::Hint,
+        what,
+        Vec::from_iter(refusing),
+        "Give its password with --sentinel-pass.",
+    ));
     down.extend(members.iter().filter(|member| member.down).map(|member| member.address.clone()));
     let no_quorum = match &facts.status {
         Some(status) => status.no_quorum(),
@@ -344,8 +354,11 @@ fn memory_promised(facts: &Facts) -> Vec<Found> {
 fn open_control_plane(facts: &Facts) -> Vec<Found> {
     let Some(status) = &facts.status else { return Vec::new() };
     let direct = facts.sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
-    let states: Vec<&str> =
-        direct.chain([status]).map(|report| report.authentication.as_str()).collect();
+    let states: Vec<&str> = direct
+        .filter(|report| !report.sentinels.is_empty())
+        .chain([status])
+        .map(|report| report.authentication.as_str())
+        .collect();
     let ports_if = |names: &[&str]| {
         let applies = names.iter().any(|name| states.contains(name));
         status
@@ -359,7 +372,7 @@ fn open_control_plane(facts: &Facts) -> Vec<Found> {
     [
         found(
             Level::Serious,
-            "the control plane is open: its gRPC ports require no authentication",
+            "the control plane is open: its gRPC ports require no password or secret",
             ports_if(&["open"]),
             "Set a password with slotward cluster password, or set cluster-secret (docs/security.md).",
         ),
@@ -380,6 +393,13 @@ fn open_control_plane(facts: &Facts) -> Vec<Found> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn masterauth(facts: &Facts) -> Vec<Found> {
+    let what = "masterauth is refused: replication stops at the next reconnect or failover";
+    let advice =
+        "Set the current password on all nodes: slotward cluster config masterauth=PASSWORD.";
+    found(Level::Serious, what, facts.ports.refused_replicas.clone(), advice).into_iter().collect()
 }
 
 fn certificate(facts: &Facts) -> Vec<Found> {

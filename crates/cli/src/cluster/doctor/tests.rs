@@ -123,6 +123,8 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("sentinels", Level::Serious, |it| status(it).leader = None),
     ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Ok(Report::default())),
     ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Err("no answer".to_owned())),
+    ("sentinels", Level::Hint, |it| it.sentinels[1].answer = Err("WRONGPASS".to_owned())),
+    ("masterauth", Level::Serious, |it| it.ports.refused_replicas.push("c:1".to_owned())),
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
     ("memory-full", Level::Serious, |it| set(it, 1, "used_memory", 3_900_000_000u64)),

@@ -36,7 +36,8 @@ pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow
 /// Has a node found a new sentinel group, and waits until the other nodes accept it.
 pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
     call(&mut access.connect_for(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
-        "the sentinel group was not rebuilt (its sentinels must be running and have free disk space; empty folders are fine)",
+        "the sentinel group was not rebuilt (its sentinels must be running and have free disk space; with an empty \
+         folder, a sentinel needs the nodes' masterauth or cluster-secret)",
     )?;
     let mut survey = Survey::default();
     wait_until(Instant::now() + TIMEOUT, || {

@@ -308,6 +308,17 @@ async fn join(
     own_group: &mut Option<SentinelGroup>,
     theirs: SentinelGroup,
 ) -> Result<(), String> {
+    let connector = node.security.connector(&node.live.load().settings);
+    let mut refusal = None;
+    for sentinel in &theirs.sentinels {
+        refusal = connector.refusal(&sentinel.host, sentinel.grpc_port).await;
+        if refusal.is_none() {
+            break;
+        }
+    }
+    if let Some(refusal) = refusal {
+        return Err(format!("ERR the new node cannot join the sentinels: {refusal}"));
+    }
     enter(node, own_group, theirs.clone()).await?;
     if theirs.lives_in_nodes() {
         let host = announced_host(&node.live.load().settings, "", &theirs.sentinels);

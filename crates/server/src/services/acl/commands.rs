@@ -46,14 +46,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(deluser),
         ),
         NodeCommand::new(
-            of(
-                "dryrun",
-                -4,
-                ADMIN,
-                "7.0.0",
-                "Tells whether a user may run a command, without running it.",
-                &[USER, Arg::string("command"), Arg::string("arg").optional().multiple()],
-            ),
+            Command {
+                secrets: Secrets::From(4),
+                ..of(
+                    "dryrun",
+                    -4,
+                    ADMIN,
+                    "7.0.0",
+                    "Tells whether a user may run a command, without running it.",
+                    &[USER, Arg::string("command"), Arg::string("arg").optional().multiple()],
+                )
+            },
             Handler::Immediate(dryrun),
         ),
         NodeCommand::new(

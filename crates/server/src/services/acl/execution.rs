@@ -327,6 +327,28 @@ impl NodeCall<'_> {
             .is_none_or(|account| account.allows(self.node, db, self.argv, access))
     }
 
+    /// The same for an access without which the command fails: a refusal is entered in `ACL LOG`.
+    pub(crate) fn requires(&self, db: DbIndex, access: Indirect<'_>) -> bool {
+        let Some(account) = self.conn.account.as_ref().filter(|_| !self.allows(db, access)) else {
+            return true;
+        };
+        let object = match access {
+            Indirect::Read(key) | Indirect::Write(key) => key.to_vec(),
+            Indirect::ReadPrefix(prefix) | Indirect::WritePrefix(prefix) => [prefix, b"*"].concat(),
+        };
+        let refusal = Refusal {
+            node: self.node,
+            client: &self.conn.client,
+            now: self.now,
+            context: Context::TopLevel,
+            reason: "key",
+            object: &object,
+            user: &account.name,
+        };
+        refusal.enter(CommandId(self.conn.last_command));
+        false
+    }
+
     /// Requests between nodes reach any key. They are for `masteruser`, and for users with rights to all keys.
     pub(crate) fn check_member_rights(&self) -> Result<(), CmdError> {
         let is_member = self

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use slotward_acl::{DEFAULT, User, Users};
+use slotward_acl::{DEFAULT, User, Users, UsersError};
 use slotward_commands::Registry;
 use slotward_config::{Lines, Settings, plain_text, text_of};
 
@@ -47,6 +47,7 @@ pub(super) fn at_the_start(registry: &Registry, settings: &Settings) -> anyhow::
     }
     let default = plain_default(registry, settings);
     let users = Users::read(registry, defaults(settings), default, split(&lines))
+        .map_err(UsersError::redacted)
         .context("Error loading the users of the configuration")?;
     for (name, user) in users.iter() {
         if !user.is_enabled() {

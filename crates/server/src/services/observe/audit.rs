@@ -1,7 +1,7 @@
 //! What operators did, in the log: one line for each command whose row says so, with who sent it.
 
 use parking_lot::Mutex;
-use slotward_commands::{AuditLimit, CommandId, Registry, audited_text};
+use slotward_commands::{AuditLimit, CommandId, Registry, audited_error, audited_text};
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
@@ -32,7 +32,7 @@ impl Audit {
             client = client.id,
             address = client.address(),
             name = client.names.lock().name.as_str(),
-            error,
+            error = error.map(|error| audited_error(registry, id, argv, error)),
             "audit"
         );
     }

@@ -28,8 +28,7 @@ impl Catalog {
 
     /// The index of this name or alias.
     pub(super) fn find(&self, name: &[u8]) -> Option<&Arc<SearchIndex>> {
-        let name = self.aliases.get(name).map_or(name, |name| name);
-        self.indexes.get(name)
+        self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.get(name)?))
     }
 
     /// Adds an index, in the place of one that has its name.

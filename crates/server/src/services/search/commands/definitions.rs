@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use slotward_cluster::CommonKind;
-use slotward_commands::CmdError;
+use slotward_commands::{CmdError, Indirect};
 use slotward_json::Path;
 use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, OwnedArgs};
@@ -27,7 +27,9 @@ use crate::platform::clock;
 /// them.
 pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandResult {
     match *change {
-        Change::Alter { name, .. }
+        // A new index hides an alias of the same name.
+        Change::Create { name, .. }
+        | Change::Alter { name, .. }
         | Change::Synonyms { name, .. }
         | Change::Remove(name)
         | Change::Unalias(name) => {
@@ -36,7 +38,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
         Change::Alias { alias, name } => {
             check_may_change(call, alias).and(check_may_change(call, name))?
         }
-        Change::Create { .. } | Change::Words { .. } => {}
+        Change::Words { .. } => {}
     }
     let search = &call.node.search;
     if !control::shares_functions(call.node) {
@@ -171,20 +173,27 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
+    // The name may belong to an index of other keys by now.
+    let check_same = || match node.search.find(&index.name) {
+        Some(now) if now.definition().prefixes != index.definition().prefixes => {
+            Err(no_index(&name))
+        }
+        _ => Ok(()),
+    };
     if control::shares_functions(&node) {
         change_common(&node, call.conn.client.who(), CommonKind::Indexes, || {
             let (version, payload) = node.search.changed(&removal);
-            Ok((version, payload, ()))
+            check_same().map(|()| (version, payload, ()))
         })
         .await?;
         call.reply.ok();
         return Ok(());
     }
-    let outcome = match call.held.is_some() {
-        true => node.search.change(&removal),
-        false => node.barrier.run(|| node.search.change(&removal)).await,
-    };
-    outcome.map_err(refusal)?;
+    let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(refusal));
+    match call.held.is_some() {
+        true => remove()?,
+        false => node.barrier.run(remove).await?,
+    }
     call.effects.changed(1);
     // Replicas and files have lost the documents one by one.
     call.effects.propagate([&b"FT._DROPINDEXIFX"[..], &index.name]);
@@ -225,7 +234,8 @@ pub(crate) async fn drop_unused(node: &Arc<Node>) {
 /// `FT._LIST`
 pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
     let mut indexes = call.node.search.all();
-    indexes.retain(|index| check_rights(call, &index.definition().prefixes).is_ok());
+    let may_read = |prefix: &[u8]| call.allows(DbIndex(0), Indirect::ReadPrefix(prefix));
+    indexes.retain(|index| index.definition().prefixes.iter().all(|prefix| may_read(prefix)));
     call.reply.set(indexes.len());
     indexes.iter().for_each(|index| call.reply.bulk(&index.name));
     Ok(())

@@ -3,7 +3,7 @@
 //! Replicas and files get them as `HSET` and `DEL`.
 
 use serde::{Deserialize, Serialize};
-use slotward_commands::{CmdError, EventClass};
+use slotward_commands::{CmdError, EventClass, Indirect};
 use slotward_keyspace::{Db, DbIndex, ValueRef};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
@@ -30,6 +30,9 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
     let request = AddRequest::parse(&words, &definition).map_err(refusal)?;
+    if request.has_condition() && !call.requires(DB, Indirect::Read(key)) {
+        return Err(CmdError::text("NOPERM No permissions to access a key"));
+    }
     call.in_slot(slot_of(key), DB, |view, call| {
         check_place(call, key)?;
         if !may_write(view, key, &definition, &request)? {

@@ -437,7 +437,7 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
         .definition()
         .prefixes
         .iter()
-        .all(|prefix| call.allows(DbIndex(0), Indirect::WritePrefix(prefix)))
+        .all(|prefix| call.requires(DbIndex(0), Indirect::WritePrefix(prefix)))
     {
         return Ok(());
     }
@@ -445,7 +445,7 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
 }
 
 fn check_rights(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
-    if prefixes.iter().all(|prefix| call.allows(DbIndex(0), Indirect::ReadPrefix(prefix))) {
+    if prefixes.iter().all(|prefix| call.requires(DbIndex(0), Indirect::ReadPrefix(prefix))) {
         return Ok(());
     }
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))

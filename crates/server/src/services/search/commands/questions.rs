@@ -47,10 +47,19 @@ pub(super) async fn ask<P: Part>(
     is_profiled: bool,
 ) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
-    let how: &[u8] = if is_profiled { PROFILED } else { b"plain" };
-    let head: [&[u8]; HEAD] = [version.as_bytes(), &index.name, how];
+    let mut how = if is_profiled { PROFILED } else { b"plain" }.to_vec();
+    // Version 0.2 profiles only for the bare word.
+    if !(is_profiled && call.conn.is_unlimited()) {
+        how.extend(scope(index));
+    }
+    let head: [&[u8]; HEAD] = [version.as_bytes(), &index.name, &how];
     let question = OfIndex(head.into_iter().chain(words.iter()).collect(), PhantomData);
     ask_all(call, &question, question.0.as_args()).await
+}
+
+/// The prefixes for which the user's rights were checked. The index may be replaced while a request waits.
+fn scope(index: &SearchIndex) -> Vec<u8> {
+    postcard::to_extend(&index.definition().prefixes, vec![SCOPE]).expect("plain data")
 }
 
 /// Answers `SLOTWARD ASK`, if it is about an index.
@@ -66,10 +75,11 @@ pub(crate) async fn answer(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     None
 }
 
-/// The version of the definitions, the index's name, whether it is profiled; then the words of the command.
+/// The version of the definitions, the index's name, whether it is profiled and its [`scope`]; then the words of the command.
 struct OfIndex<P>(OwnedArgs, PhantomData<P>);
 
 const HEAD: usize = 3;
+const SCOPE: u8 = b':';
 const PROFILED: &[u8] = b"profiled";
 
 impl<P: Part> Question for OfIndex<P> {
@@ -93,12 +103,19 @@ impl<P: Part> Question for OfIndex<P> {
         let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
             return Ok(nothing());
         };
+        if words[2]
+            .iter()
+            .position(|byte| *byte == SCOPE)
+            .is_some_and(|at| words[2][at..] != scope(&index))
+        {
+            return Err(super::no_index(&words[1]));
+        }
         let served = served_of(&node, slots);
         let asked = Asked {
             index: &index,
             words: words.from(HEAD),
             slots: node.is_cluster().then_some(&served),
-            is_profiled: words[2] == *PROFILED,
+            is_profiled: words[2].starts_with(PROFILED),
         };
         let part = P::find(call, asked).await?;
         // Documents are counted together, so all the slots must have been served all the time.
