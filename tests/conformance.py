@@ -225,6 +225,8 @@ EXPLAINED = [
      "CMS.MERGE and TDIGEST.MERGE of keys in several slots are refused in a cluster."),
     (("redis-stack-7.4",), "TDIGEST.MERGE", lambda ours, theirs: is_error(ours, b"CROSSSLOT"),
      "CMS.MERGE and TDIGEST.MERGE of keys in several slots are refused in a cluster."),
+    (("redis-stack-7.4",), "FT.SUGADD", lambda ours, theirs: isinstance(theirs, int) and ours == theirs + 1,
+     "FT.SUGADD keeps a suggestion with the score 0; Redis Stack 7.4 does not add it."),
     (("redis-stack-7.4",), "TS.M", sums_alike,
      "TS.MRANGE with GROUPBY adds up in another order: the last digits of a sum may differ."),
     (("redis-stack-7.4",), "TS.", doubles_alike,

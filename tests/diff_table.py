@@ -57,7 +57,8 @@ def changed_in_8_8(command):
 
 def is_portable(command):
     """Whether the peers have its options, and survive its sizes."""
-    is_huge = command[0].startswith(("TOPK.", "CF.RESERVE", "BF.RESERVE")) and any(len(word) > 8 for word in command[2:])
+    reserves = command[0].startswith(("TOPK.", "CF.RESERVE", "BF.RESERVE"))
+    is_huge = reserves and any(len(word) > 8 for word in command[2:])
     return not EXTENSIONS & {*command} and not is_huge and not changed_in_8_8(command)
 
 

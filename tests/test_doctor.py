@@ -82,7 +82,7 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
     authority = Authority(f"{folder}/authority")
     certificate, key = authority.issue("short", days=5)
     second.call("CONFIG", "SET", "tls-cert-file", str(certificate), "tls-key-file", str(key),
-                "tls-ca-cert-file", str(authority.trusted), "tls-port", free_port())
+                "tls-ca-cert-file", str(authority.trusted), "tls-port", tls_port := free_port())
     # Where a snapshot is to be, there is a folder that is not empty.
     (second.folder / "dump.rdb").unlink(missing_ok=True)
     (second.folder / "dump.rdb" / "in the way").mkdir(parents=True)
@@ -111,7 +111,7 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
         "save-failed": [address(second)],
         "memory-full": [address(third)],
         "memory-promised": [address(first)],
-        "certificate": [address(second)],
+        "certificate": sorted([address(second), address(second).replace(f":{second.port}", f":{tls_port}")]),
         "one-host": [address(second)],
         "not-saved": [address(third)],
         "no-fsync": [address(first)],

@@ -68,7 +68,8 @@ def test_refused_commands_log_no_password(start_node):
     node = start_node("--slowlog-log-slower-than", 0)
     connection = Connection(node.port)
     for line in ["ACL SETUSER u <Zq", "ACL SETUSER u Zq", "ACL DRYRUN default CONFIG SET requirepass Zq",
-                 "COMMAND GETKEYS MIGRATE h 1 k 0 1 AUTH Zq", "HELLO 2 SETNAME auth AUTH u Zq", "CONFIG SET requirepas Zq"]:
+                 "COMMAND GETKEYS MIGRATE h 1 k 0 1 AUTH Zq", "HELLO 2 SETNAME auth AUTH u Zq",
+                 "CONFIG SET requirepas Zq"]:
         connection.call(*line.split())
     eventually(lambda: "requirepas " in node.log, "the audit line")
     assert "Zq" not in node.log + repr(connection.call("SLOWLOG", "GET", 99))

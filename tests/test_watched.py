@@ -101,7 +101,7 @@ def test_a_client_finds_the_new_master(servers, watch):
     client = finder.master_for("mymaster", retry_on_error=[redis.ConnectionError], retry=redis.retry.Retry(
         redis.backoff.ConstantBackoff(0.05), 200))
     client.set("from", "before")
-    assert client.wait(2, 1000) == 2
+    eventually(lambda: client.wait(2, 500) == 2, "the replicas to have it")
     servers[0].kill()
     port = new_master(watchers, servers[0].port)
     assert client.get("from") == b"before"

@@ -194,7 +194,7 @@ class Moves(World):
 
     def finish(self):
         self.check()
-        self.crowd.stop()
+        self.crowd.stop(lambda: self.unblock(self.operator()))
         eventually(lambda: not self.is_moving(), "the moves to end", 60)
         for master in self.masters:
             clients = info(self.operator(master), "clients")

@@ -103,10 +103,10 @@ class Crowd:
         if not self.failures.empty():
             raise AssertionError(f"a connection ended: {self.failures.get()}")
 
-    def stop(self):
+    def stop(self, unblock):
+        """Commands drawn from the table may block for hours."""
         self.stopping.set()
-        for process in self.processes:
-            process.join(300)
+        harness.eventually(lambda: unblock() or not any(one.is_alive() for one in self.processes), "the clients to end")
         self.check()
 
     def kill(self):
@@ -147,11 +147,12 @@ def pipelined(connection, commands):
 
 # How the dump of a value begins that is of a module's type to Redis, and that of a vector set, which Redis 8 has.
 MODULE, VECTOR_SET = b"\x07", b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00"
+ARRAY = b"\x1c"
 
 
 def needs_module(dump):
-    """Whether only a Redis with the module takes it."""
-    return dump.startswith(MODULE) and not dump.startswith(VECTOR_SET)
+    """Whether only a Redis with the module takes it, or one newer than 8.2."""
+    return dump.startswith((MODULE, ARRAY)) and not dump.startswith(VECTOR_SET)
 
 
 def carry(source, target, wanted=lambda dump: True, empties=True):
@@ -436,7 +437,7 @@ class World:
     def finish(self):
         """Nobody is left: everything is given back."""
         self.check()
-        self.crowd.stop()
+        self.crowd.stop(lambda: self.unblock(self.operator()))
         operator = self.operator()
         self.check()
         command(operator, "FLUSHALL")

@@ -150,7 +150,10 @@ fn unit_tests() -> Result<(), String> {
 fn process_tests() -> Result<(), String> {
     let mut command = Command::new(python()?);
     command.env("BINARY", root().join("target/debug/slotward"));
-    command.args(["-m", "pytest", "tests", "-q"]).args(env::args().skip(2));
+    // They mostly wait. Tests of one file share fixtures.
+    command
+        .args(["-m", "pytest", "tests", "-q", "-n", "3", "--dist", "loadfile"])
+        .args(env::args().skip(2));
     finish(command)
 }
 

@@ -119,6 +119,7 @@ impl Conductor<'_> {
     ) -> anyhow::Result<()> {
         let mut asked_at: Option<Instant> = None;
         let mut refused_since: Option<Instant> = None;
+        let mut refusal = None;
         let (begun, what) = (Instant::now(), &wait.what);
         let (mut stall, mut seen) = (Stall::new(), Vec::new());
         loop {
@@ -146,6 +147,7 @@ impl Conductor<'_> {
                     if since.elapsed() > REFUSALS || Instant::now() > self.deadline {
                         bail!("gave up waiting for {what}: {error:#}. {ADVICE}");
                     }
+                    refusal = Some(format!("{error:#}"));
                 }
             }
             stall.probe(&self.access, &seen, wait.nodes);
@@ -157,7 +159,9 @@ impl Conductor<'_> {
                     .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
             };
             if let Some(why) = why {
-                let why = [vec![why], stall.failures].concat().join("; ");
+                let why = [vec![why], Vec::from_iter(refused_since.and(refusal)), stall.failures]
+                    .concat()
+                    .join("; ");
                 bail!("gave up waiting for {what}: {why}. {ADVICE}");
             }
             thread::sleep(LOOK_AGAIN);
