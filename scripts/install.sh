@@ -68,6 +68,7 @@ need_test() {
     need npm npm
     need ip iproute2
     need shellcheck shellcheck
+    need age age
     need docker-compose docker-compose
     [ -n "${CHROMIUM:-}" ] || command -v google-chrome >/dev/null 2>&1 || need chromium "chromium fonts-liberation"
     python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"

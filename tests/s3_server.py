@@ -44,7 +44,9 @@ def _signature(method: str, path: str, query: list[tuple[str, str]], host: str) 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
     server: "_Server"
+    is_muted = False
 
     def log_message(self, format: str, *args: object) -> None:
         pass
@@ -53,6 +55,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         return super().date_time_string((timestamp or time.time()) + self.server.store.clock_ahead_s)
 
     def answer(self, status: int, body: str | bytes = b"", **headers: str) -> None:
+        if self.is_muted:
+            self.close_connection = True
+            return
         body = body.encode() if isinstance(body, str) else body
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
@@ -76,8 +81,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         query = dict(pairs)
         bucket, _, key = urllib.parse.unquote(url.path)[1:].partition("/")
         store.requests += 1
-        if store.requests % 7 == 0:
-            raise store.dialect.busy
+        self.is_muted = store.fault(self.command, key, query)
         store.check_time(query.get("X-Amz-Date", ""))
         if query.get("X-Amz-Signature") != _signature(self.command, url.path, pairs, self.headers["Host"]):
             store.refused += 1
@@ -125,6 +129,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 
 class _Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 64
     store: "Store"
 
 
@@ -139,12 +144,13 @@ class Store:
         self.parts: dict[str, dict[int, bytes]] = {}
         self.requests = self.refused = self.joined = self.lost = 0
         self.clock_ahead_s = 0
+        self.age = datetime.timedelta()
 
     def __enter__(self) -> Self:
         self.server = _Server(("127.0.0.1", 0), _Handler)
         self.server.store = self
         self.endpoint = f"http://127.0.0.1:{self.server.server_port}"
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        threading.Thread(target=self.server.serve_forever, args=(0.01,), daemon=True).start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
@@ -157,6 +163,12 @@ class Store:
         """What `slotward` needs to reach it."""
         return {"AWS_ENDPOINT_URL": self.endpoint, "AWS_REGION": self.dialect.region,
                 "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+
+    def fault(self, method: str, key: str, query: dict[str, str]) -> bool:
+        """Refuses a request, or returns whether its answer is lost."""
+        if self.requests % 7 == 0:
+            raise self.dialect.busy
+        return False
 
     def check_time(self, at: str) -> None:
         """A signature counts near its time only."""
@@ -172,7 +184,7 @@ class Store:
         """Three at a time, so that whoever lists has to ask again."""
         after = query.get("continuation-token" if self.dialect.has_tokens else "marker", "")
         keys = sorted(key for key in self.objects if key.startswith(query.get("prefix", "")) and key > after)
-        now = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+        now = (datetime.datetime.now(datetime.timezone.utc) - self.age).strftime("%Y-%m-%dT%H:%M:%S.000Z")
         items = "".join(
             f'<Contents><Key>{escape(key)}</Key><LastModified>{now}</LastModified><ETag>"x"</ETag>'
             f"<Size>{len(self.objects[key])}</Size>{self.dialect.listed}</Contents>" for key in keys[:3])

@@ -212,14 +212,25 @@ def test_damage_is_found_and_nothing_damaged_is_restored(folder, start_node):
     assert "NOT whole" in text
     text = slotward("restore", store, "--folders", pathlib.Path(folder) / "new", fails=True)
     assert "shard-1.rdb is damaged" in text, text
-    # What an interrupted backup has left behind goes when it is old.
-    left = store / "lost" / "shard-1.rdb"
-    left.parent.mkdir()
-    left.write_bytes(b"x")
+
+
+def test_fix_removes_what_a_killed_backup_has_left_and_nothing_else(folder, start_node):
+    node = start_node("--enable-debug-command", "yes", "--rdb-key-save-delay", "1000")
+    node.call("DEBUG", "POPULATE", 100_000)
+    store = pathlib.Path(folder) / "store"
+    with subprocess.Popen([BINARY, "backup", store, "--cluster", node.address, "--name", "lost"]) as backup:
+        eventually(lambda: list(store.glob("lost/shard*")), "it to begin")
+        backup.kill()
+    (store / "other").mkdir()
+    foreign = {store / name for name in ("lost/notes.txt", "other/shard-1.rdb", "other/incomplete.json", "dump.sql")}
+    for path in foreign:
+        path.write_text("{}")
     assert "belongs to no backup yet" in slotward("check", "backup", store, "--fix", fails=True)
-    os.utime(left, (time.time() - 200_000,) * 2)
+    for path in store.rglob("*"):
+        os.utime(path, (time.time() - 200_000,) * 2)
+    assert "--fix removes it" in slotward("check", "backup", store, "--fix", "--dry-run", fails=True)
     assert "removed" in slotward("check", "backup", store, "--fix", fails=True)
-    assert not left.exists()
+    assert {path for path in store.rglob("*") if path.is_file()} == foreign
 
 
 def test_an_interrupted_backup_leaves_nothing(folder, start_node):
@@ -242,7 +253,10 @@ def test_old_backups_go_when_a_new_one_is_whole(folder, start_node):
     for name in "abcd":
         out = slotward(*take, "--name", name, "--keep", 2)
     assert "Backup b: removed" in out, out
-    assert {path.name for path in store.iterdir()} == {"c", "d", "others"}
+    assert "Backup c: would be removed" in slotward(*take, "--keep", 2, "--dry-run")
+    (store / "d/shard-1.rdb").unlink()
+    assert "d is damaged" in slotward(*take, "--name", "e", "--keep", 2)
+    assert {path.name for path in store.iterdir()} == {"c", "d", "e", "others"}
     assert "how many" in slotward(*take, "--keep", "2 days", fails=True)
 
 

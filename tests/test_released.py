@@ -45,6 +45,9 @@ def test_a_backup_is_restored(stored: pathlib.Path, cluster: harness.Cluster) ->
     slotward("check", "backup", stored / "backup")
     slotward("restore", stored / "backup", "--cluster", cluster.nodes[0].address)
     assert_same(cluster.nodes[0].port, stored, "keys")
+    for command, reply in json.loads((stored / "replies.json").read_text())["shared"]:
+        if command[0] in ("FUNCTION", "FT.SEARCH"):
+            eventually(lambda: ask(cluster.nodes[0].port, command) == reply, f"{command} to give {reply!r}")
 
 
 def test_a_release_needs_a_tag_that_says_its_version_everywhere(tmp_path: pathlib.Path) -> None:

@@ -1,6 +1,7 @@
 //! Talking to a cluster: the options that every command for operators takes, its shards, and which node of each is asked for
 //! its data.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +48,9 @@ pub(crate) struct Access {
     /// Tried where `password` is missing or refused.
     #[arg(skip)]
     fallback: Option<String>,
+    /// Read at each login, in place of `password`.
+    #[arg(skip)]
+    password_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsOptions,
     /// All nodes that were there when it was last looked: those that were told may be gone later.
@@ -84,6 +88,17 @@ impl Topology {
 /// The value of a field of `INFO`.
 pub(crate) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
+/// Reads a file that holds only a secret. A byte-order mark and line breaks around it are not part of it.
+pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
+    let read = || {
+        anyhow::Ok(slotward_config::text_of(slotward_config::without_mark(&std::fs::read(path)?)?))
+    };
+    let text = read().with_context(|| format!("cannot read {}", path.display()))?;
+    let secret = text.trim_matches(['\r', '\n']);
+    ensure!(!secret.is_empty(), "{} is empty", path.display());
+    Ok(secret.to_owned())
 }
 
 impl Access {
@@ -134,6 +149,22 @@ impl Access {
         Access { fallback: password.map(str::to_owned), ..self.clone() }
     }
 
+    /// The same cluster with the password that this file has at the time of each login.
+    pub(crate) fn with_password_file(&self, path: Option<&Path>) -> anyhow::Result<Access> {
+        let password = path.map(read_secret).transpose()?;
+        Ok(Access {
+            password_file: path.map(Path::to_owned),
+            ..self.with_password(password.as_deref())
+        })
+    }
+
+    /// The same with the password that its file has now.
+    pub(crate) fn refreshed(&self) -> Access {
+        self.with_password(
+            self.password_file.as_deref().and_then(|path| read_secret(path).ok()).as_deref(),
+        )
+    }
+
     /// Connects to a node.
     pub(crate) fn connect(&self, address: &str) -> Result<Client, ClientError> {
         self.connect_for(address, PATIENCE)
@@ -152,7 +183,7 @@ impl Access {
 
     /// Logs in, if there is anything to log in with.
     pub(crate) fn log_in(&self, client: &mut Client) -> Result<(), ClientError> {
-        let outcome = self.send_password(client);
+        let outcome = self.refreshed().send_password(client);
         let Some(fallback) = &self.fallback else { return outcome };
         match outcome.and_then(|()| client.call(&["PING"])) {
             Err(ClientError::Refused(_, text)) if text.starts_with("NOPERM") => Ok(()),
@@ -226,8 +257,31 @@ impl Access {
     /// The same, also if slots have no master.
     pub(crate) fn seen_topology(&self) -> anyhow::Result<Topology> {
         let (mut client, address) = self.any()?;
+        let mut found = self.topology_at(&mut client, address)?;
+        found.shards.retain(|shard| !shard.slots.is_empty());
+        Ok(found)
+    }
+
+    /// The topology as this node reports it. Masters without slots come last.
+    pub(crate) fn topology_at(
+        &self,
+        client: &mut Client,
+        address: String,
+    ) -> anyhow::Result<Topology> {
         let found = match client.text(&["CLUSTER", "NODES"]) {
-            Ok(text) => Ok(of_cluster(&told_by(&address, &text))),
+            Ok(text) => {
+                let lines = told_by(&address, &text);
+                let mut cluster = of_cluster(&lines);
+                let empty = lines
+                    .iter()
+                    .filter(|line| line.is("master") && !line.is("fail") && line.slots.is_empty());
+                cluster.shards.extend(empty.map(|line| Shard {
+                    slots: Vec::new(),
+                    master: line.address.clone(),
+                    replicas: Vec::new(),
+                }));
+                Ok(cluster)
+            }
             Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
                 let mut group = of_group(&address, &info)?;
@@ -237,7 +291,7 @@ impl Access {
                     && field(&info, "slotward_shard_epoch").is_none();
                 if has_no_epoch || field(&info, "master_port") == Some("0") {
                     let shard = &mut group.shards[0];
-                    shard.master = last_master(&mut client, &address).unwrap_or(address.clone());
+                    shard.master = last_master(client, &address).unwrap_or(address.clone());
                     if has_no_epoch {
                         shard.replicas.push(address);
                     }

@@ -159,9 +159,16 @@ impl Client {
     /// Sends a command and returns its reply; an error reply is an error. An argument may be a password that
     /// [`any_bytes`] has read.
     pub(crate) fn call(&mut self, arguments: &[&str]) -> Result<Value, ClientError> {
+        self.call_bytes(&arguments.iter().map(|argument| bytes_of(argument)).collect::<Vec<_>>())
+    }
+
+    /// The same for arguments that are bytes.
+    pub(crate) fn call_bytes(
+        &mut self,
+        arguments: &[impl AsRef<[u8]>],
+    ) -> Result<Value, ClientError> {
         let mut request = Vec::new();
-        let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| bytes_of(argument)).collect();
-        encode_command(&mut request, arguments.iter().map(Vec::as_slice));
+        encode_command(&mut request, arguments.iter().map(AsRef::as_ref));
         self.send(&request)?;
         self.receive()
     }

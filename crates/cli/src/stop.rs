@@ -1,6 +1,7 @@
 //! Being asked to stop: what was begun is taken back or brought to its end, then the process ends.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -36,4 +37,12 @@ pub(crate) fn is_asked() -> bool {
 /// Gives up if the process is to end.
 pub(crate) fn check() -> Result<(), Interrupted> {
     if is_asked() { Err(Interrupted) } else { Ok(()) }
+}
+
+/// Sleeps, but no longer once the process is to end.
+pub(crate) fn sleep(time: Duration) {
+    let begun = Instant::now();
+    while !is_asked() && begun.elapsed() < time {
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }

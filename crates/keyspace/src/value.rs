@@ -337,6 +337,24 @@ impl ValueRef<'_> {
         self.encoding().name()
     }
 
+    /// The memory of its content, without the key and its entry.
+    pub fn content_bytes(&self) -> usize {
+        match self {
+            ValueRef::String(string) => string.len(),
+            ValueRef::List(list) => list.heap_bytes(),
+            ValueRef::Hash(hash) => hash.heap_bytes(),
+            ValueRef::Set(set) => set.heap_bytes(),
+            ValueRef::ZSet(zset) => zset.heap_bytes(),
+            ValueRef::Stream(stream) => stream.heap_bytes(),
+            ValueRef::Array(array) => array.heap_bytes(),
+            ValueRef::VectorSet(set) => set.heap_bytes(),
+            ValueRef::Sketch(sketch) => sketch.heap_bytes(),
+            ValueRef::Json(document) => document.heap_bytes(),
+            ValueRef::Series(series) => series.heap_bytes(),
+            ValueRef::Suggestions(texts) => texts.heap_bytes(),
+        }
+    }
+
     /// An owned copy.
     pub fn to_value(&self) -> Value {
         match *self {

@@ -11,7 +11,8 @@ use crate::error::RdbError;
 use crate::input::{Input, ReadLimits};
 use crate::output::Output;
 use crate::values::{Found, read_value, write_value};
-use crate::wire::{VERSION_READ_MAX, VERSION_WRITTEN, kind_in};
+use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind_in};
+use crate::writer::Dialect;
 
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
@@ -40,9 +41,25 @@ pub fn dump_detached(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
     }
 }
 
+/// The uncompressed payload for a server of this dialect.
+pub fn dump_for(dialect: Dialect, value: &ValueRef<'_>) -> Vec<u8> {
+    if dialect == Dialect::Redis
+        || !matches!(value, ValueRef::Hash(hash) if hash.next_expiry().is_some())
+    {
+        return dump(value, false);
+    }
+    let mut out = Output::new(false).with_dialect(dialect).without_keys();
+    write_value(&mut out, b"", value);
+    sealed_as(VERSION_VALKEY_MIN, out.bytes)
+}
+
 /// Gives a body the end that makes it a payload.
-pub(crate) fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
-    bytes.extend_from_slice(&(VERSION_WRITTEN as u16).to_le_bytes());
+pub(crate) fn sealed(bytes: Vec<u8>) -> Vec<u8> {
+    sealed_as(VERSION_WRITTEN, bytes)
+}
+
+fn sealed_as(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.extend_from_slice(&(version as u16).to_le_bytes());
     let checksum = crc64(0, &bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes

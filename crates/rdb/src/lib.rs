@@ -30,7 +30,7 @@ mod wire;
 mod writer;
 
 pub use crc64::crc64;
-pub use dump::{dump, dump_detached, restore};
+pub use dump::{dump, dump_detached, dump_for, restore};
 pub use error::RdbError;
 pub use functions::{dump_functions, restore_functions};
 pub use input::ReadLimits;

@@ -39,6 +39,19 @@ impl ModuleData {
         ModuleData { type_name: name.to_owned(), version, parts: VecDeque::new() }
     }
 
+    /// Writes them to another snapshot.
+    pub fn copy_to(&self, writer: &mut crate::Writer) {
+        writer.module_data((&self.type_name, self.version), self.type_name == "scdtype00", |out| {
+            for part in &self.parts {
+                match part {
+                    Part::Number(number) => out.number(*number),
+                    Part::Double(number) => out.double(*number),
+                    Part::String(bytes) => out.string(bytes),
+                }
+            }
+        });
+    }
+
     /// Whether nothing is left to be read.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()

@@ -23,6 +23,7 @@ pub use cluster::control::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSe
 pub use node::Host;
 pub use platform::allocator::Allocator;
 pub use run::{replay_aof, run};
+pub use services::search::stored::index_commands;
 use slotward_types::REDIS_VERSION;
 
 /// Our own version.

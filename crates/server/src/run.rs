@@ -102,6 +102,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     announce(node);
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
+    commands::backup::load_time(node);
     // Why it cannot be is in the log; the server works without.
     let _ = settings::set_oom_score(settings, true);
     memory::start(settings.jemalloc_bg_thread);

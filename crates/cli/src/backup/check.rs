@@ -1,28 +1,25 @@
-//! `slotward check backup`: whether backups are whole, and what of them is left over.
+//! `slotward check backup`: whether backups can be restored, and what is left over.
 
-use std::collections::BTreeSet;
-use std::io::{BufReader, Read};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use jiff::Timestamp;
-use slotward_keyspace::EncodingLimits;
-use slotward_rdb::{Event, ReadLimits, Reader};
-use slotward_replication::{StreamLimits, StreamParser};
-use slotward_types::ReplOffset;
 
-use super::losses;
-use super::manifest::{Manifest, backups, increments};
-use super::store::{self, FileSeal, Kept, Store, StoreOptions, Unsealing};
+use super::archive::{Archive, Damage};
+use super::catalog::{self, Listing};
+use super::chain::Chain;
+use super::encryption::{IdentityOptions, Keys};
+use super::manifest::{Increment, MANIFEST, Manifest};
+use super::removal::{Leftovers, MARKER};
+use super::restore::{Dataset, Definitions, Plan, Scratch};
+use super::state::Kind;
+use super::store::{self, Kept, StoreOptions};
+use super::{losses, progress_bar};
 use crate::cluster::say;
 use crate::stop;
 
-const LIMITS: StreamLimits =
-    StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: false };
-const PIECE_BYTES: usize = 1 << 20;
-/// What is younger may belong to a backup that is being taken.
+/// A folder with a younger file may belong to a running backup.
 const LEFT_OVER_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
@@ -35,6 +32,17 @@ pub(crate) struct Options {
     /// Remove what interrupted backups have left behind a day ago or earlier
     #[arg(long)]
     fix: bool,
+    /// With --fix, only list what it would remove
+    #[arg(long)]
+    dry_run: bool,
+    /// Only verify the chain and the checksums; needs no private key, memory or scratch folder
+    #[arg(long)]
+    quick: bool,
+    /// A folder with room for one backup, and one shard more
+    #[arg(long, value_name = "FOLDER")]
+    scratch: Option<PathBuf>,
+    #[command(flatten)]
+    identity: IdentityOptions,
     #[command(flatten)]
     store_options: StoreOptions,
 }
@@ -42,162 +50,137 @@ pub(crate) struct Options {
 /// Whether all is well, afterwards.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     stop::listen()?;
-    let store = store::open(&options.store, &options.store_options)?;
-    let names = match &options.name {
-        Some(name) => vec![name.clone()],
-        None => backups(&*store)?,
-    };
-    let mut is_whole = true;
-    let mut known = BTreeSet::new();
-    for name in &names {
-        is_whole &= check_backup(&*store, name, &mut known)?;
+    let keys = &Keys::for_reading(&options.identity)?;
+    let store = &*store::open(&options.store, &options.store_options)?;
+    let only = options.name.as_deref().map(|name| name.trim_end_matches('/'));
+    let (mut is_well, mut has_backup) = (true, false);
+    for (name, listing) in &catalog::list(store, only)? {
+        let archive = Archive { store, name, keys };
+        let manifest = listing.manifest(archive);
+        has_backup |= !matches!(manifest, Ok(None));
+        is_well &= match manifest {
+            Ok(Some(manifest)) => check_backup(archive, manifest, listing, options)?,
+            Ok(None) if listing.has(MARKER) => {
+                // The checks before may have taken hours.
+                let listing = &Listing::of(archive)?;
+                tidy(archive, listing, &Leftovers::of_incomplete(archive, listing)?, options)?
+            }
+            Ok(None)
+                if listing
+                    .0
+                    .keys()
+                    .any(|file| file.starts_with("shard-") && catalog::is_backup_file(file)) =>
+            {
+                say(&format!("{name}: has no {MANIFEST} and cannot be restored; --fix leaves it"))?;
+                false
+            }
+            Ok(None) => true,
+            Err(error) => {
+                say(&format!("{name}: {}. It cannot be restored.", error.downcast::<Damage>()?))
+                    .map(|()| false)?
+            }
+        };
     }
-    let prefix = options.name.as_ref().map(|name| format!("{name}/")).unwrap_or_default();
-    let mut left_over = store.list(&prefix)?;
-    left_over.retain(|file| !known.contains(&file.name));
-    is_whole &= tidy(&*store, &left_over, options.fix)?;
-    if names.is_empty() {
+    if !has_backup {
         say("There is no backup.")?;
+        anyhow::bail!(catalog::no_backup(store, &options.store, only));
     }
-    Ok(is_whole && !names.is_empty())
+    Ok(is_well)
 }
 
-/// Tells of files that belong to no backup. Whether none is left that should go.
-fn tidy(store: &dyn Store, left_over: &[Kept], fix: bool) -> anyhow::Result<bool> {
-    let mut is_tidy = true;
-    for Kept { name, bytes, age } in left_over {
-        let is_old = age.is_some_and(|age| age >= LEFT_OVER_AFTER);
-        if is_old && fix {
-            store.remove(name)?;
-            say(&format!("{name}: belonged to no backup, {bytes} bytes, removed"))?;
-        } else if is_old {
-            is_tidy = false;
-            say(&format!("{name}: belongs to no backup, {bytes} bytes; --fix removes it"))?;
-        } else {
-            say(&format!("{name}: belongs to no backup yet, {bytes} bytes"))?;
-        }
+/// Lists or removes leftovers. Returns whether none is left that should go.
+fn tidy(
+    archive: Archive<'_>,
+    listing: &Listing,
+    leftovers: &Leftovers,
+    options: &Options,
+) -> anyhow::Result<bool> {
+    let is_old = listing.0.values().all(|file| file.age >= Some(LEFT_OVER_AFTER));
+    let removes = is_old && options.fix && !options.dry_run;
+    if removes {
+        leftovers.remove(archive)?;
     }
-    Ok(is_tidy)
+    for Kept { name, bytes, .. } in leftovers.files() {
+        say(&match (is_old, removes) {
+            (_, true) => format!("{name}: belonged to no backup, {bytes} bytes, removed"),
+            (true, _) => format!("{name}: belongs to no backup, {bytes} bytes; --fix removes it"),
+            _ => format!("{name}: belongs to no backup yet, {bytes} bytes"),
+        })?;
+    }
+    Ok(removes || !is_old || leftovers.files().is_empty())
 }
 
 fn check_backup(
-    store: &dyn Store,
-    name: &str,
-    known: &mut BTreeSet<String>,
+    archive: Archive<'_>,
+    manifest: Manifest,
+    listing: &Listing,
+    options: &Options,
 ) -> anyhow::Result<bool> {
-    known.insert(format!("{name}/manifest.json"));
-    let manifest = match Manifest::read(store, name) {
-        Ok(manifest) => manifest.with_context(|| format!("there is no backup {name}"))?,
-        Err(error) => {
-            say(&format!("{name}: {error:#}. It cannot be restored."))?;
-            // Its files are not known, and not to be taken for left over.
-            known.extend(store.list(&format!("{name}/"))?.into_iter().map(|file| file.name));
-            return Ok(false);
-        }
-    };
-    let (increments, damage) = increments(store, name, &manifest)?;
-    let mut files: Vec<&FileSeal> = manifest.files().collect();
-    files.extend(increments.iter().flat_map(|increment| increment.files()));
-    known.extend(files.iter().map(|file| format!("{name}/{}", file.name)));
-    known.extend((1..=increments.len() + 1).map(|number| format!("{name}/{number:06}.json")));
-    if damage.is_some() {
-        known.extend(store.list(&format!("{name}/"))?.into_iter().map(|file| file.name));
+    let (name, Chain { increments, gap }) = (archive.name, Chain::read(archive, &manifest, None)?);
+    let plan =
+        Plan { archive, manifest, second: increments.last().map(|last| last.until), increments };
+    if let Some(gap) = &gap {
+        say(&format!("{name}: what follows it ends early: {gap}"))?;
     }
-    let bar = ProgressBar::new(files.iter().map(|file| file.bytes).sum());
-    let style = "{spinner} {prefix} [{bar:30}] {bytes}/{total_bytes} {eta}";
-    bar.set_style(ProgressStyle::with_template(style)?.progress_chars("=> "));
-    bar.set_prefix(name.to_owned());
-    bar.enable_steady_tick(Duration::from_millis(100));
-    let mut is_whole = damage.is_none();
-    for file in files {
-        if let Err(error) = check_file(store, name, file, &bar) {
-            stop::check()?;
-            is_whole = false;
-            bar.suspend(|| say(&format!("{name}/{}: {error:#}", file.name)))?;
-        }
-    }
-    bar.finish_and_clear();
-    if let Some(damage) = damage {
-        say(&format!("{name}: what follows it ends early: {damage:#}"))?;
-    }
-    let reach = match increments.last() {
-        Some(last) => format!(
-            "any second from {} to {}",
-            Timestamp::from_second(manifest.first_second())?,
-            Timestamp::from_second(last.until)?
-        ),
-        None => format!("{:.3}", manifest.at),
-    };
-    for line in losses::list(&increments) {
+    let is_intact = verify_files(&plan)? && gap.is_none();
+    let trial = if is_intact && !options.quick { try_restore(&plan, options) } else { Ok(()) };
+    stop::check()?;
+    for line in losses::list(&plan.increments) {
         say(&format!("{name}: {line}"))?;
     }
-    let verdict = if is_whole { "whole" } else { "NOT whole" };
-    say(&format!("{name}: {verdict}; {} shards, {reach}", manifest.shards.len()))?;
-    Ok(is_whole)
-}
-
-/// Reads a file as whoever restores it would.
-fn check_file(
-    store: &dyn Store,
-    folder: &str,
-    seal: &FileSeal,
-    bar: &ProgressBar,
-) -> anyhow::Result<()> {
-    let mut source = Unsealing::open(store, folder, seal)?;
-    let content = match seal.name.rsplit_once('.') {
-        Some((_, "rdb")) => check_data_set(&mut bar.wrap_read(&mut source)),
-        Some((_, "aof")) => check_log(&mut bar.wrap_read(&mut source)),
-        _ => Ok(()),
+    let reach = match plan.second {
+        Some(_) => format!(
+            "any second from {} to {}",
+            Timestamp::from_second(plan.manifest.first_second())?,
+            plan.moment()?
+        ),
+        None => format!("{:.3}", plan.manifest.at),
     };
-    // The place of the damage says more than that there is some; but what is whole by itself may still be
-    // another file.
-    content.and(source.finish())
+    let verdict = match &trial {
+        Err(error) => say(&format!("{name}: {error:#}"))
+            .map(|()| "checksums match, but a trial restore FAILED")?,
+        Ok(()) if is_intact => "whole",
+        Ok(()) => "NOT whole",
+    };
+    say(&format!("{name}: {verdict}; {} shards, {reach}", plan.manifest.shards.len()))?;
+    Ok(is_intact
+        && trial.is_ok()
+        && tidy(
+            archive,
+            listing,
+            &Leftovers::after_chain(listing, plan.increments.len()),
+            options,
+        )?)
 }
 
-/// Reads a data set to its end, as whoever restores it would.
-pub(super) fn check_data_set(source: &mut impl Read) -> anyhow::Result<()> {
-    let limits = EncodingLimits::default();
-    let source = BufReader::with_capacity(PIECE_BYTES, source);
-    let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
-    loop {
-        let from = reader.position();
-        match reader.next_event() {
-            Ok(Event::End) => return Ok(()),
-            Ok(_) => {}
-            Err(error) => {
-                let to = reader.position();
-                if !error.is_damage() {
-                    return Err(error).context("it cannot be restored");
-                }
-                return Err(error)
-                    .with_context(|| format!("damaged between the bytes {from} and {to}"));
-            }
+/// Lists the damaged files. Returns whether there is none.
+fn verify_files(plan: &Plan<'_>) -> anyhow::Result<bool> {
+    let files = || plan.manifest.files().chain(plan.increments.iter().flat_map(Increment::files));
+    let bar = progress_bar(
+        plan.archive.name.to_owned(),
+        files().map(|file| file.bytes).fold(0, u64::saturating_add),
+    );
+    let mut is_intact = true;
+    for file in files() {
+        if let Err(error) = plan.archive.verify(file) {
+            let Damage(damage) = error.downcast()?;
+            bar.suspend(|| say(&damage))?;
+            is_intact = false;
         }
+        bar.inc(file.bytes);
     }
+    Ok(is_intact)
 }
 
-fn check_log(source: &mut impl Read) -> anyhow::Result<()> {
-    let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
-    let mut piece = vec![0; PIECE_BYTES];
-    let mut bytes = 0;
-    loop {
-        let read = source.read(&mut piece)?;
-        if read == 0 {
-            break;
-        }
-        bytes += read as u64;
-        parser.feed(&piece[..read]);
-        loop {
-            let at = parser.offset();
-            match parser.next_unit() {
-                Ok(Some(_)) => {}
-                Ok(None) => break,
-                Err(error) => {
-                    return Err(error).with_context(|| format!("damaged at byte {at}"));
-                }
-            }
-        }
-    }
-    anyhow::ensure!(parser.offset().0 == bytes, "damaged at byte {}: cut off", parser.offset());
-    Ok(())
+/// Does all that a restore does before it looks at its target.
+fn try_restore(plan: &Plan<'_>, options: &Options) -> anyhow::Result<()> {
+    let is_absent = |kind| {
+        matches!(kind, Kind::Users | Kind::Settings) && !plan.manifest.state.contains_key(&kind)
+    };
+    let mut definitions =
+        Definitions::read(plan, |kind| is_absent(kind).then_some("not in the backup"))?;
+    let scratch = Scratch::temporary(options.scratch.as_deref())?;
+    let dataset = Dataset::fetch(plan, &scratch)?;
+    definitions.verify(&dataset, &scratch)?;
+    dataset.scan("verifying", |_, _| Ok(())).map(drop)
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use jiff::Timestamp;
 
-use super::manifest::{Manifest, backups};
-use super::store::Store;
+use super::archive::{Archive, Damage};
+use super::catalog::{self, Listing};
+use super::manifest::{HEAD, Head};
+use super::{removal, warn};
 use crate::cluster::say;
 
 /// Which backups stay.
@@ -58,33 +60,65 @@ impl Keep {
         taken.into_iter().take(going).map(|(_, name)| name).collect()
     }
 
-    /// Removes what is superfluous now that this backup is whole. What cannot be removed is said; the backup is well.
-    pub(super) fn tidy(self, store: &dyn Store, newest: &str) {
-        if let Err(error) = self.try_tidy(store, newest) {
-            let _unheard = say(&format!("{error:#}: old backups are still there"));
+    /// Removes what is superfluous now that this backup is complete. An error does not make the backup fail.
+    pub(super) fn apply(self, newest: Archive<'_>) {
+        if let Err(error) = self.try_apply(newest, false) {
+            warn(&format!("old backups are still there: {error:#}"));
         }
     }
 
-    fn try_tidy(self, store: &dyn Store, newest: &str) -> anyhow::Result<()> {
-        let mut taken = Vec::new();
-        for name in backups(store)? {
-            // One that cannot be read is left to somebody who looks at it.
-            if let Ok(Some(manifest)) = Manifest::read(store, &name) {
-                taken.push((manifest.at, name));
+    /// The same with its error. A dry run counts a backup taken now, and removes nothing.
+    pub(super) fn try_apply(self, newest: Archive<'_>, is_dry_run: bool) -> anyhow::Result<()> {
+        let (mut taken, mut needed, now) =
+            (Vec::new(), BTreeSet::from([newest.name.to_owned()]), Timestamp::now());
+        if is_dry_run {
+            taken.push((now, newest.name.to_owned()));
+        }
+        for (name, listing) in &catalog::list(newest.store, None)? {
+            let archive = Archive { name, ..newest };
+            match listing.manifest(archive) {
+                Ok(None) => {}
+                Ok(Some(manifest)) if manifest.files().all(|file| listing.has_whole(file)) => {
+                    taken.push((manifest.at, name.clone()));
+                    if is_being_followed(archive, listing, now)?
+                        || self.covers(listing.reach(archive, &manifest)?, now)
+                    {
+                        needed.insert(name.clone());
+                    }
+                }
+                Err(error) if !error.is::<Damage>() => return Err(error),
+                // It must not take the place of a good one.
+                _ => warn(&format!("backup {name} is damaged: it is neither counted nor removed")),
             }
         }
-        let going: BTreeSet<String> =
-            self.superfluous(taken, Timestamp::now()).into_iter().collect();
-        for name in going.iter().filter(|name| *name != newest) {
-            // First what makes it a backup: half of one is none.
-            store.remove(&format!("{name}/manifest.json"))?;
-            for file in store.list(&format!("{name}/"))? {
-                store.remove(&file.name)?;
+        for name in self.superfluous(taken, now).iter().filter(|name| !needed.contains(*name)) {
+            if is_dry_run {
+                say(&format!("Backup {name}: would be removed (--keep)."))?;
+            } else {
+                removal::remove_complete(Archive { name, ..newest })?;
+                say(&format!("Backup {name}: removed (--keep)."))?;
             }
-            say(&format!("Backup {name}: removed (--keep)."))?;
         }
         Ok(())
     }
+
+    fn covers(self, at: Timestamp, now: Timestamp) -> bool {
+        matches!(self, Keep::For(time) if Duration::try_from(now.duration_since(at)).ok().is_none_or(|age| age <= time))
+    }
+}
+
+fn is_being_followed(
+    archive: Archive<'_>,
+    listing: &Listing,
+    now: Timestamp,
+) -> anyhow::Result<bool> {
+    /// A process whose next increment is overdue by this much has ended.
+    const OVERDUE_S: i64 = 3600;
+    let head = match listing.has(HEAD).then(|| archive.read_json::<Head>(HEAD)).transpose() {
+        Err(error) if error.is::<Damage>() => return Ok(true),
+        head => head?.flatten(),
+    };
+    Ok(head.and_then(|(head, _)| head.next_at).is_some_and(|at| now.as_second() - OVERDUE_S < at))
 }
 
 #[cfg(test)]

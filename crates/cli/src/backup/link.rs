@@ -67,6 +67,7 @@ impl NodeStream {
         let (received, piece) = (Vec::new(), vec![0; PIECE_BYTES]);
         let given_up = given_up.clone();
         let mut link = NodeStream { stream, received, piece, heard: now, acked: now, given_up };
+        let access = access.refreshed();
         let (user, password) = access.identity();
         let mut out = Vec::new();
         let introduction = Introduction {

@@ -166,13 +166,13 @@ mod tests {
 
     #[test]
     fn a_list_has_each_second_once() {
-        let stretch = |losses| Stretch { from: 0, to: 0, log: None, losses };
+        let stretch = |losses| Stretch { losses, ..Stretch::default() };
         let shards = vec![
             stretch(vec![loss(7, "FLUSHALL", 0), loss(5, "DEL", 1000)]),
             stretch(vec![loss(7, "FLUSHALL", 0)]),
         ];
         assert_eq!(
-            list(&[Increment::new(9, shards, None)]),
+            list(&[Increment { shards, ..Increment::default() }]),
             [
                 "DEL of 1000 keys on 1 shard; before it: --to-time 1970-01-01T00:00:05Z",
                 "FLUSHALL on 2 shards; before it: --to-time 1970-01-01T00:00:07Z",

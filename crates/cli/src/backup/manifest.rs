@@ -1,33 +1,25 @@
-//! What a backup consists of.
-//!
-//! ```text
-//! 2026-11-21T09-00-00Z/                   a backup is a folder of its store
-//!   shard-1.rdb                           the data set of a shard at some offset of its history
-//!   shard-1.aof                           what followed it, up to the moment of the backup
-//!   functions.dump                        as FUNCTION RESTORE takes them
-//!   manifest.json                         written last: without it there is no backup
-//!   000001-shard-1.aof                    what followed that, with --follow, up to some second
-//!   000001.json                           written last: without it there is no increment
-//! ```
+//! The documents that describe a backup. docs/backup.md lists its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use jiff::Timestamp;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slotward_config::without_mark;
+use slotward_cluster::SlotRanges;
 use slotward_types::Slot;
 
+use super::archive::{Archive, Damage, FileSeal};
 use super::losses::Loss;
-use super::store::{FileSeal, Store, get, put};
+use super::ownership::Claim;
+use super::state::Kind;
 
-/// The form of the manifests described here. Another number is another form.
-const FORMAT: u32 = 1;
-const MANIFEST: &str = "/manifest.json";
+/// Versions 0.1 and 0.2 wrote format 1, which lacks the fields that have a default.
+pub(super) const FORMAT: u32 = 2;
+pub(super) const MANIFEST: &str = "manifest.json";
+pub(super) const HEAD: &str = "head.json";
 
 /// A whole cluster at one moment.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) format: u32,
     /// The version that took it.
@@ -42,8 +34,17 @@ pub(super) struct Manifest {
     pub(super) is_cluster: bool,
     /// The shards, in the order of their slots.
     pub(super) shards: Vec<ShardCopy>,
-    /// The functions.
+    /// The functions, in format 1.
+    #[serde(default, skip_serializing)]
     pub(super) functions: Option<FileSeal>,
+    /// What the cluster holds besides keys, as far as it could be read.
+    #[serde(default)]
+    pub(super) state: BTreeMap<Kind, FileSeal>,
+    /// Whether there is a [`Head`].
+    #[serde(default)]
+    pub(super) is_followed: bool,
+    #[serde(skip)]
+    pub(super) checksum: String,
 }
 
 /// A shard at that moment.
@@ -51,6 +52,9 @@ pub(super) struct Manifest {
 pub(super) struct ShardCopy {
     /// Its slots, as first and last.
     pub(super) slots: Vec<(u16, u16)>,
+    /// Slots that it imports key by key. Unknown in format 1.
+    #[serde(default = "SlotRanges::full")]
+    pub(super) importing: SlotRanges,
     /// Its master.
     pub(super) master: String,
     /// The node that gave the data.
@@ -72,19 +76,44 @@ pub(super) struct ShardCopy {
 }
 
 /// What followed a backup, or the increment before.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Increment {
     pub(super) format: u32,
     /// It ends, in each shard, where this second of the calendar begins.
     pub(super) until: i64,
     /// The shards, in the order of the backup.
     pub(super) shards: Vec<Stretch>,
-    /// The functions at its end, if they have changed.
+    /// The functions at its end, if they have changed, in format 1.
+    #[serde(default, skip_serializing)]
     pub(super) functions: Option<FileSeal>,
+    /// Changes of what the cluster holds besides keys, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) changes: Vec<Change>,
+    /// The checksum of the increment before, or of the manifest.
+    #[serde(default)]
+    pub(super) previous: String,
+}
+
+/// New functions, indexes, users or settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Change {
+    /// The second in which they were first seen.
+    pub(super) second: i64,
+    pub(super) kind: Kind,
+    pub(super) file: FileSeal,
+}
+
+/// The last increment. Without it, a chain that has lost its end would look complete.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Head {
+    pub(super) number: u32,
+    pub(super) checksum: String,
+    /// When the next increment is due; `None` after the last.
+    pub(super) next_at: Option<i64>,
 }
 
 /// A stretch of a shard's history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stretch {
     /// Where it begins…
     pub(super) from: u64,
@@ -92,13 +121,19 @@ pub(super) struct Stretch {
     pub(super) to: u64,
     /// Its bytes, if there are any.
     pub(super) log: Option<FileSeal>,
+    /// The second in which it begins.
+    #[serde(default)]
+    pub(super) second: i64,
+    /// Changes of the shard's slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) claims: Vec<Claim>,
     /// What removed much at once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) losses: Vec<Loss>,
 }
 
 /// The name of an increment's manifest.
-fn increment_name(number: u32) -> String {
+pub(super) fn increment_name(number: u32) -> String {
     format!("{number:06}.json")
 }
 
@@ -106,24 +141,6 @@ fn increment_name(number: u32) -> String {
 pub(super) fn shard_file(number: Option<u32>, index: usize, kind: &str) -> String {
     let number = number.map(|number| format!("{number:06}-")).unwrap_or_default();
     format!("{number}shard-{}.{kind}", index + 1)
-}
-
-fn write<T: Serialize>(
-    store: &dyn Store,
-    folder: &str,
-    name: &str,
-    value: &T,
-) -> anyhow::Result<()> {
-    let mut text = serde_json::to_vec_pretty(value)?;
-    text.push(b'\n');
-    put(store, folder, name, &text).map(drop)
-}
-
-fn read<T: DeserializeOwned>(store: &dyn Store, name: &str) -> anyhow::Result<Option<T>> {
-    let Some(text) = get(store, name)? else { return Ok(None) };
-    let value = serde_json::from_slice(without_mark(&text)?)
-        .with_context(|| format!("{name} is damaged"))?;
-    Ok(Some(value))
 }
 
 /// A file that a manifest names lies beside it, whatever the manifest says.
@@ -134,28 +151,23 @@ fn check_file(seal: &FileSeal) -> anyhow::Result<()> {
 }
 
 impl Manifest {
-    /// Begins the description of a backup taken now.
-    pub(super) fn new(at: Timestamp, held_ms: u64, is_cluster: bool, server: String) -> Manifest {
-        let slotward = env!("CARGO_PKG_VERSION").to_owned();
-        let (shards, functions) = (Vec::new(), None);
-        Manifest { format: FORMAT, slotward, server, at, held_ms, is_cluster, shards, functions }
-    }
-
-    /// Makes it a backup.
-    pub(super) fn write(&self, store: &dyn Store, folder: &str) -> anyhow::Result<()> {
-        write(store, folder, &MANIFEST[1..], self)
-    }
-
     /// The backup in this folder, if there is one.
-    pub(super) fn read(store: &dyn Store, folder: &str) -> anyhow::Result<Option<Manifest>> {
-        let name = format!("{folder}{MANIFEST}");
-        let Some(manifest) = read::<Manifest>(store, &name)? else { return Ok(None) };
-        manifest.check().with_context(|| format!("{name} is damaged"))?;
-        Ok(Some(manifest))
+    pub(super) fn read(archive: Archive<'_>) -> anyhow::Result<Option<Manifest>> {
+        let Some((manifest, checksum)) = archive.read_json::<Manifest>(MANIFEST)? else {
+            return Ok(None);
+        };
+        manifest.check().map_err(|error| {
+            Damage(format!("{} cannot be used: {error}", archive.path(MANIFEST)))
+        })?;
+        Ok(Some(Manifest { checksum, ..manifest }))
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        ensure!(self.format == FORMAT, "its format is {}, not {FORMAT}", self.format);
+        ensure!(
+            (1..=FORMAT).contains(&self.format),
+            "its format is {}, and this version reads up to {FORMAT}",
+            self.format
+        );
         let mut owned = BTreeSet::new();
         for shard in &self.shards {
             for (first, last) in &shard.slots {
@@ -175,6 +187,7 @@ impl Manifest {
             .flat_map(|shard| [Some(&shard.base), shard.log.as_ref()])
             .flatten()
             .chain(&self.functions)
+            .chain(self.state.values())
     }
 
     /// The first second to which what follows can be restored.
@@ -185,23 +198,22 @@ impl Manifest {
 }
 
 impl Increment {
-    /// What followed, up to a second.
-    pub(super) fn new(until: i64, shards: Vec<Stretch>, functions: Option<FileSeal>) -> Increment {
-        Increment { format: FORMAT, until, shards, functions }
-    }
-
-    /// Makes it part of a backup.
-    pub(super) fn write(&self, store: &dyn Store, folder: &str, number: u32) -> anyhow::Result<()> {
-        write(store, folder, &increment_name(number), self)
-    }
-
     /// All files that it names.
     pub(super) fn files(&self) -> impl Iterator<Item = &FileSeal> {
-        self.shards.iter().filter_map(|shard| shard.log.as_ref()).chain(&self.functions)
+        self.shards
+            .iter()
+            .filter_map(|shard| shard.log.as_ref())
+            .chain(&self.functions)
+            .chain(self.changes.iter().map(|change| &change.file))
     }
 
-    fn check(&self, ends: &[u64]) -> anyhow::Result<()> {
-        ensure!(self.format == FORMAT, "its format is {}, not {FORMAT}", self.format);
+    /// Whether it continues shards that end at these offsets.
+    pub(super) fn check(&self, ends: &[u64]) -> anyhow::Result<()> {
+        ensure!(
+            (1..=FORMAT).contains(&self.format),
+            "its format is {}, and this version reads up to {FORMAT}",
+            self.format
+        );
         ensure!(self.shards.len() == ends.len(), "it is of another cluster");
         for (shard, end) in self.shards.iter().zip(ends) {
             ensure!(
@@ -211,55 +223,6 @@ impl Increment {
         }
         self.files().try_for_each(check_file)
     }
-}
-
-/// The increments of a backup, in order. Gives as well why the last of them is the last, if something
-/// is wrong with the next.
-pub(super) fn increments(
-    store: &dyn Store,
-    folder: &str,
-    manifest: &Manifest,
-) -> anyhow::Result<(Vec<Increment>, Option<anyhow::Error>)> {
-    let mut found: Vec<Increment> = Vec::new();
-    let mut ends: Vec<u64> = manifest.shards.iter().map(|shard| shard.offset).collect();
-    for number in 1.. {
-        let name = format!("{folder}/{}", increment_name(number));
-        let next = match read::<Increment>(store, &name) {
-            Ok(None) => return Ok((found, None)),
-            Ok(Some(next)) => next,
-            Err(error) => return Ok((found, Some(error))),
-        };
-        if let Err(error) = next.check(&ends) {
-            return Ok((found, Some(error.context(format!("{name} is damaged")))));
-        }
-        ends = next.shards.iter().map(|shard| shard.to).collect();
-        found.push(next);
-    }
-    unreachable!("numbers do not end")
-}
-
-/// The folders of all backups, the newest last.
-pub(super) fn backups(store: &dyn Store) -> anyhow::Result<Vec<String>> {
-    let kept = store.list("")?;
-    let folders = kept.iter().filter_map(|file| file.name.strip_suffix(MANIFEST));
-    Ok(folders.filter(|folder| !folder.contains('/')).map(str::to_owned).collect())
-}
-
-/// Up to which second the newest backup reaches, with what follows it.
-pub(super) fn newest_second(store: &dyn Store) -> anyhow::Result<Option<i64>> {
-    let Some(folder) = backups(store)?.pop() else { return Ok(None) };
-    let Some(manifest) = Manifest::read(store, &folder)? else { return Ok(None) };
-    // There may be many: only the last is read.
-    let kept = store.list(&format!("{folder}/"))?;
-    let is_increment = |name: &&str| {
-        let number = name
-            .strip_suffix(".json")
-            .and_then(|name| name.strip_prefix(&*folder)?.strip_prefix('/'));
-        number.is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
-    };
-    let last = kept.iter().map(|file| file.name.as_str()).rfind(is_increment);
-    let last = last.map(|name| read::<Increment>(store, name)).transpose()?.flatten();
-    Ok(Some(last.map_or(manifest.at.as_second(), |last| last.until)))
 }
 
 #[cfg(test)]
@@ -273,6 +236,7 @@ mod tests {
     fn manifest() -> Manifest {
         let shard = |first, last| ShardCopy {
             slots: vec![(first, last)],
+            importing: SlotRanges::new(),
             master: String::new(),
             source: String::new(),
             history: String::new(),
@@ -283,9 +247,11 @@ mod tests {
             offset: 9,
             clock_ms: 7100,
         };
-        let mut manifest = Manifest::new(Timestamp::UNIX_EPOCH, 1, true, String::new());
-        manifest.shards = vec![shard(0, 99), shard(100, 16383)];
-        manifest
+        Manifest {
+            format: FORMAT,
+            shards: vec![shard(0, 99), shard(100, 16383)],
+            ..Manifest::default()
+        }
     }
 
     #[test]
@@ -293,7 +259,7 @@ mod tests {
         assert!(manifest().check().is_ok());
         assert_eq!(manifest().first_second(), 8);
         let bad: &[fn(&mut Manifest)] = &[
-            |m| m.format = 2,
+            |m| m.format = FORMAT + 1,
             |m| m.shards[0].slots[0].1 = 98,
             |m| m.shards[0].slots[0].1 = 100,
             |m| m.shards[1].slots[0].1 = 16384,
@@ -309,8 +275,12 @@ mod tests {
 
     #[test]
     fn increments_follow_each_other() {
-        let stretch = |from, to| Stretch { from, to, log: None, losses: Vec::new() };
-        let next = |from| Increment::new(9, vec![stretch(9, 20), stretch(from, 12)], None);
+        let stretch = |from, to| Stretch { from, to, ..Stretch::default() };
+        let next = |from| Increment {
+            format: FORMAT,
+            shards: vec![stretch(9, 20), stretch(from, 12)],
+            ..Increment::default()
+        };
         assert!(next(9).check(&[9, 9]).is_ok());
         assert!(next(10).check(&[9, 9]).is_err(), "a gap");
         assert!(next(9).check(&[9]).is_err(), "another number of shards");

@@ -4,21 +4,33 @@
 //! promises is in docs/backup.md, what it consists of in [`manifest`], the moment that its shards share in
 //! [`cut`].
 
+mod archive;
+mod catalog;
+mod chain;
 mod check;
 mod cut;
+mod encryption;
+mod follow;
 mod keep;
 mod link;
 mod losses;
 mod manifest;
+mod ownership;
+mod pool;
+mod removal;
 mod restore;
 mod shard;
+mod state;
 mod store;
 mod take;
-mod times;
 mod trial;
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use slotward_replication::StreamLimits;
 
 pub(crate) use check::{Options as CheckOptions, run as check};
 pub(crate) use restore::Options as RestoreOptions;
@@ -26,6 +38,10 @@ pub(crate) use store::StoreOptions;
 pub(crate) use take::Options;
 
 use crate::access::Access;
+
+/// As large as a node's own limit for what it sends.
+const STREAM_LIMITS: StreamLimits =
+    StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: false };
 
 /// Runs `backup`.
 pub(crate) fn backup(access: &Access, options: &Options) -> ExitCode {
@@ -39,7 +55,40 @@ pub(crate) fn restore(access: &Access, options: &RestoreOptions) -> ExitCode {
 
 /// Up to which second of the calendar the newest backup in this store reaches, if there is one.
 pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Option<i64>> {
-    manifest::newest_second(&*store::open(store, options)?)
+    let (store, keys, mut newest) =
+        (&*store::open(store, options)?, &encryption::Keys::default(), None);
+    for (name, listing) in &catalog::list(store, None)? {
+        let archive = archive::Archive { store, name, keys };
+        match listing.manifest(archive) {
+            Ok(Some(manifest)) => {
+                newest = newest.max(Some(listing.reach(archive, &manifest)?.as_second()))
+            }
+            Err(error) if !error.is::<archive::Damage>() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(newest)
+}
+
+fn warn(text: &str) {
+    let _unheard = writeln!(std::io::stderr(), "Warning: {text}");
+}
+
+/// Prints progress. A closed output does not end a backup.
+fn report(line: &str) {
+    let _unheard = crate::cluster::say(line);
+}
+
+fn progress_bar(label: String, bytes: u64) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{spinner} {prefix} [{bar:30}] {bytes}/{total_bytes} {eta}");
+    let style = style.expect("the template is well-formed").progress_chars("=> ");
+    let bar = ProgressBar::new(bytes)
+        .with_style(style)
+        .with_prefix(label)
+        .with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(100));
+    bar
 }
 
 fn exit(outcome: anyhow::Result<()>) -> ExitCode {

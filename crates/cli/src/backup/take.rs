@@ -1,10 +1,11 @@
 //! `slotward backup`: one moment of a whole cluster, and with `--follow` what comes after it.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
+use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -12,23 +13,26 @@ use clap::Args;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use jiff::Timestamp;
 
-use super::cut::{Cut, cut};
+use super::archive::Archive;
+use super::cut::cut;
+use super::encryption::Keys;
+use super::follow::{Monitor, Queue, Uploader, request_marks};
 use super::keep::Keep;
 use super::link::LinkError;
-use super::losses;
-use super::manifest::{Increment, Manifest, Stretch};
-use super::shard::{Copier, Order, Report, Schedule};
-use super::store::{self, FileSeal, Store, StoreOptions, put};
-use super::times::Times;
+use super::manifest::{FORMAT, HEAD, Head, MANIFEST, Manifest};
+use super::pool::Pool;
+use super::shard::{Copier, Order, Report};
+use super::state::{self, State};
+use super::store::{self, StoreOptions};
+use super::{removal, report, warn};
 use crate::access::{Access, Topology, field};
 use crate::client::ClientError;
-use crate::cluster::say;
 use crate::stop;
 
 /// A failover while it is taken has the backup begin anew, so often.
 const ATTEMPTS: u32 = 3;
-/// After the wish to end, the clocks of all masters pass the end within this.
-const ENDING: Duration = Duration::from_secs(30);
+/// The longest wait before `--follow` tries a new backup.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The options of `backup`.
 #[derive(Debug, Clone, Args)]
@@ -48,165 +52,229 @@ pub(crate) struct Options {
     /// Remove older backups when this one is whole: how many stay (7), or for how long (36h, 14d, 8w)
     #[arg(long, value_name = "COUNT|TIME")]
     keep: Option<Keep>,
+    /// Only list the backups that --keep would remove; take none
+    #[arg(long, requires = "keep")]
+    dry_run: bool,
+    /// Encrypt for this public key of age (age1…); may be repeated
+    #[arg(long, value_name = "KEY")]
+    recipient: Vec<String>,
+    /// Read the user's password from this file, at each login
+    #[arg(long, value_name = "FILE")]
+    pass_file: Option<PathBuf>,
     #[command(flatten)]
     store_options: StoreOptions,
 }
 
-/// Takes a backup.
-pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
-    stop::listen()?;
-    let store = store::open(&options.store, &options.store_options)?;
-    let name = match &options.name {
-        Some(name) => name.clone(),
-        None => Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string(),
-    };
-    let is_plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\']);
-    ensure!(is_plain, "'{name}' cannot be the name of a backup");
-    let there = store.list(&format!("{name}/"))?;
-    ensure!(there.is_empty(), "there is something called {name} in {} already", options.store);
-    for attempt in 1.. {
-        let taking = Taking { access, options, store: &*store, name: &name };
-        let Err(error) = taking.take() else { return Ok(()) };
-        if Manifest::read(&*store, &name).is_ok_and(|manifest| manifest.is_some()) {
-            return Err(error.context("the backup is whole, but following it ended"));
-        }
-        clean(&*store, &name);
-        let is_of_nodes = error.is::<LinkError>() || error.is::<ClientError>();
-        if !is_of_nodes || stop::is_asked() || attempt == ATTEMPTS {
-            return Err(error.context("no backup was taken, and nothing is left of it"));
-        }
-        say(&format!("{error:#}: once more"))?;
-        thread::sleep(Duration::from_secs(1));
-    }
-    unreachable!("the last attempt returns")
+/// How far an attempt has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Preparing,
+    Copying,
+    /// The manifest may be in the store even if its upload has failed.
+    Committing,
+    Complete,
 }
 
-/// Removes what there is of a backup that has not come about.
-fn clean(store: &dyn Store, name: &str) {
-    let left =
-        store.list(&format!("{name}/")).unwrap_or_default().into_iter().map(|file| file.name);
-    // A folder goes with its last file, also if that was never there.
-    for file in left.chain([format!("{name}/manifest.json")]) {
-        if let Err(error) = store.remove(&file) {
-            let _unheard = say(&format!("{error:#}: `slotward check backup --fix` removes it"));
+/// Takes a backup. With `--follow`, takes another one whenever the chain of increments cannot go on.
+pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
+    stop::listen()?;
+    let access = &access.with_password_file(options.pass_file.as_deref())?;
+    let keys = &Keys::for_writing(&options.recipient)?;
+    let store = &*store::open(&options.store, &options.store_options)?;
+    let now = || Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string();
+    let mut name = options.name.clone().unwrap_or_else(now);
+    let is_plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\']);
+    ensure!(is_plain, "'{name}' cannot be the name of a backup");
+    if let Some(keep) = options.keep.filter(|_| options.dry_run) {
+        keep.try_apply(Archive { store, name: &name, keys }, true)?;
+        report("Nothing was changed (--dry-run).");
+        return Ok(());
+    }
+    let (mut attempts, mut has_followed, mut backoff) = (0, false, Duration::ZERO);
+    loop {
+        // A restarting master would push all good backups out of a count within minutes.
+        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Keep::For(_)));
+        let archive = Archive { store, name: &name, keys };
+        let (mut attempt, begun) =
+            (Attempt { access, options, archive, keep, phase: Phase::Preparing }, Instant::now());
+        let Err(error) = attempt.take() else { return Ok(()) };
+        attempts += 1;
+        has_followed |= attempt.phase == Phase::Complete;
+        let may_pass =
+            (error.is::<LinkError>() || error.is::<ClientError>()) && attempts < ATTEMPTS;
+        let error = attempt.clean_up(error);
+        if stop::is_asked() || !(has_followed || may_pass) {
+            return Err(error);
+        }
+        warn(&format!("{error:#}; starting a new backup"));
+        if attempt.phase == Phase::Complete && begun.elapsed() > BACKOFF_MAX {
+            backoff = Duration::ZERO;
+        }
+        stop::sleep(if has_followed { backoff } else { Duration::from_secs(1) });
+        backoff = (backoff * 2).clamp(Duration::from_secs(1), BACKOFF_MAX);
+        if has_followed {
+            name = options.name.as_ref().map_or_else(now, |name| format!("{name}-{}", now()));
         }
     }
 }
 
 /// A backup under way.
-struct Taking<'t> {
-    access: &'t Access,
-    options: &'t Options,
-    store: &'t dyn Store,
-    name: &'t str,
+struct Attempt<'a> {
+    access: &'a Access,
+    options: &'a Options,
+    archive: Archive<'a>,
+    keep: Option<Keep>,
+    phase: Phase,
 }
 
-/// Reports that came before their time, each with its shard.
-type Early = Vec<(usize, Report)>;
-
-/// Those who copy the shards.
-struct Copiers {
-    reports: Receiver<(usize, Report)>,
-    orders: Vec<Sender<Order>>,
-}
-
-impl Taking<'_> {
-    fn take(&self) -> anyhow::Result<()> {
-        let topology = self.access.topology()?;
-        let given_up = Arc::new(AtomicBool::new(false));
-        // Before the moment, so that each second after it is marked.
-        let times = self.options.follow.then(|| Times::begin(self.access, &topology));
-        let times = times.transpose()?;
-        thread::scope(|scope| {
-            let (sender, reports) = channel();
-            let bars = MultiProgress::new();
-            let mut orders = Vec::new();
-            for (index, shard) in topology.shards.iter().enumerate() {
-                let (order, received) = channel();
-                orders.push(order);
-                let copier = Copier {
-                    access: self.access,
-                    store: self.store,
-                    folder: self.name,
-                    index,
-                    shard,
-                    reports: sender.clone(),
-                    orders: received,
-                    given_up: given_up.clone(),
-                    bar: bars.add(bar(index)),
-                };
-                scope.spawn(move || copier.run());
+impl<'a> Attempt<'a> {
+    /// Removes an incomplete backup, and adds to the error what is left in the store.
+    fn clean_up(&self, error: anyhow::Error) -> anyhow::Error {
+        let name = self.archive.name;
+        error.context(match self.phase {
+            Phase::Preparing => "no backup was taken".to_owned(),
+            Phase::Copying if removal::remove_failed(self.archive).is_ok() => {
+                "no backup was taken, and nothing is left of it".to_owned()
             }
-            if let Some(times) = times {
-                let (sender, given_up) = (sender.clone(), given_up.clone());
-                scope.spawn(move || {
-                    let ended = Report::Ended(times.go_on(&given_up));
-                    // Nobody listens any more if all is given up.
-                    let _unheard = sender.send((usize::MAX, ended));
-                });
+            Phase::Copying => {
+                "no backup was taken; `slotward check backup --fix` removes its files".to_owned()
             }
-            drop(sender);
-            let outcome = self.direct(&topology, &Copiers { reports, orders });
-            given_up.store(true, Ordering::Relaxed);
-            outcome
+            Phase::Committing => {
+                format!("backup {name} may be incomplete, which `slotward check backup` shows")
+            }
+            Phase::Complete => format!("backup {name} is whole, but following it ended"),
         })
     }
 
-    fn direct(&self, topology: &Topology, copiers: &Copiers) -> anyhow::Result<()> {
-        let shards = topology.shards.len();
-        let begun = |report| matches!(report, Report::Begun).then_some(());
-        copiers.gather(shards, begun)?;
-        let masters: Vec<&str> =
-            topology.shards.iter().map(|shard| shard.master.as_str()).collect();
-        let Cut { at, held, points, functions } = cut(self.access, &masters)?;
-        ensure!(
-            self.access.topology()?.owners().eq(topology.owners()),
-            LinkError::Broken(std::io::Error::other("slots have changed their master"))
-        );
-        let last = Arc::new(AtomicI64::new(i64::MAX));
-        let period = i64::from(self.options.every);
-        let latest = points.iter().map(|point| point.clock_ms).max().unwrap_or_default() / 1000;
-        let schedule = Schedule { first: latest + period.max(2), period, last };
-        let schedule = self.options.follow.then_some(schedule);
-        for (order, point) in copiers.orders.iter().zip(points) {
-            // Who has ended says why.
-            let _ended = order.send(Order { point, schedule: schedule.clone() });
-        }
-        let copied = |report| match report {
-            Report::Copied(copy) => Some(copy),
-            _ => None,
-        };
-        let (copies, early) = copiers.gather(shards, copied)?;
-        let server = self.server_of(masters[0])?;
-        let held_ms = u64::try_from(held.as_millis())?;
-        let mut manifest = Manifest::new(at, held_ms, topology.is_cluster, server);
-        manifest.functions = self.keep_functions("functions.dump", &functions)?;
-        manifest.shards = copies;
-        manifest.write(self.store, self.name)?;
-        self.tell_nodes(topology, manifest.at.as_second());
-        self.tell_result(&manifest)?;
-        if let Some(keep) = self.options.keep {
-            keep.tidy(self.store, self.name);
-        }
-        match schedule {
-            Some(schedule) => {
-                let mut following = Following {
-                    taking: self,
-                    topology,
-                    schedule,
-                    number: 0,
-                    functions,
-                    open: BTreeMap::new(),
-                    ended: 0,
-                };
-                following.run(copiers, early)
-            }
-            None => Ok(()),
-        }
+    /// The shards with slots or keys. Empty masters are followed, too: they may get slots.
+    fn topology(&self, with_empty: bool) -> anyhow::Result<Topology> {
+        let mut pool = Pool::new(self.access);
+        let mut topology = pool.topology()?;
+        topology.shards.retain(|shard| {
+            !shard.slots.is_empty()
+                || pool
+                    .with(&shard.master, |client| client.text(&["INFO", "keyspace"]))
+                    .is_ok_and(|info| with_empty || info.contains("keys="))
+        });
+        Ok(topology)
     }
 
-    fn keep_functions(&self, name: &str, dump: &[u8]) -> anyhow::Result<Option<FileSeal>> {
-        (!dump.is_empty()).then(|| put(self.store, self.name, name, dump)).transpose()
+    fn take(&mut self) -> anyhow::Result<()> {
+        let server = self.server_of(&self.access.topology()?.shards[0].master)?;
+        ensure!(
+            !self.options.follow || server.starts_with("slotward"),
+            "--follow needs nodes of Slotward, which mark the time in their logs. Of these servers a backup of one \
+             moment can be taken: leave --follow out"
+        );
+        let topology = self.topology(self.options.follow)?;
+        removal::reserve(self.archive, &self.options.store)?;
+        self.phase = Phase::Copying;
+        thread::scope(|scope| {
+            let ((sender, reports), bars) = (channel(), MultiProgress::new());
+            let mut copiers = Copiers { reports, orders: Vec::new(), given_up: Arc::default() };
+            for (index, shard) in topology.shards.iter().enumerate() {
+                let (order, orders) = channel();
+                copiers.orders.push(order);
+                let (reports, given_up, bar) =
+                    (sender.clone(), Arc::clone(&copiers.given_up), bars.add(bar(index)));
+                let copier = Copier {
+                    access: self.access,
+                    archive: self.archive,
+                    index,
+                    shard,
+                    reports,
+                    orders,
+                    given_up,
+                    bar,
+                };
+                scope.spawn(move || copier.run());
+            }
+            drop(sender);
+            self.direct(scope, &topology, &copiers, server)
+        })
+    }
+
+    fn direct<'s>(
+        &mut self,
+        scope: &'s Scope<'s, '_>,
+        topology: &Topology,
+        copiers: &Copiers,
+        server: String,
+    ) -> anyhow::Result<()>
+    where
+        'a: 's,
+    {
+        copiers.gather(|report| matches!(report, Report::Begun).then_some(()))?;
+        let masters: Vec<&str> =
+            topology.shards.iter().map(|shard| shard.master.as_str()).collect();
+        let mut pool = Pool::new(self.access);
+        // A master keeps a log once it has a reader. Each second after the moment needs its mark.
+        for master in masters.iter().filter(|_| self.options.follow) {
+            pool.with(master, request_marks)?;
+        }
+        let cut = cut(self.access, &masters, topology.is_cluster)?;
+        let state = state::fetch_all(
+            &mut self.access.connect(masters[0])?,
+            topology.is_cluster,
+            server.starts_with("slotward"),
+        )?;
+        ensure!(
+            self.topology(false)?
+                .shards
+                .iter()
+                .all(|shard| masters.contains(&shard.master.as_str())),
+            LinkError::Broken(std::io::Error::other("slots have changed their master"))
+        );
+        let queue =
+            self.options.follow.then(|| Arc::new(Queue::new(&cut, topology, self.options.every)));
+        if let Some(queue) = queue.clone() {
+            let (monitor, given_up) =
+                (Monitor::new(self.access, &cut, state.clone()), Arc::clone(&copiers.given_up));
+            scope.spawn(move || monitor.run(&queue, &given_up));
+        }
+        for (order, (point, claim)) in
+            copiers.orders.iter().zip(cut.points.into_iter().zip(cut.claims))
+        {
+            // A thread that has ended reports why.
+            let _ended = order.send(Order { point, claim, queue: queue.clone() });
+        }
+        let mut manifest = Manifest {
+            format: FORMAT,
+            slotward: env!("CARGO_PKG_VERSION").to_owned(),
+            server,
+            at: cut.at,
+            held_ms: u64::try_from(cut.held.as_millis())?,
+            is_cluster: topology.is_cluster,
+            shards: copiers.gather(|report| {
+                if let Report::Copied(copy) = report { Some(*copy) } else { None }
+            })?,
+            is_followed: self.options.follow,
+            ..Manifest::default()
+        };
+        self.commit(&mut manifest, &state)?;
+        if let Some(refusal) = pool.announce(topology, manifest.at.as_second()) {
+            warn(&format!("the nodes do not record the time of this backup: {refusal}"));
+        }
+        self.tell_result(&manifest);
+        if let (Some(keep), archive) = (self.keep, self.archive) {
+            scope.spawn(move || keep.apply(archive));
+        }
+        queue.map_or(Ok(()), |queue| Uploader::new(self.archive, &queue, pool, &manifest).run())
+    }
+
+    fn commit(&mut self, manifest: &mut Manifest, state: &State) -> anyhow::Result<()> {
+        for (kind, content) in state {
+            manifest.state.insert(*kind, kind.store(self.archive, "", content)?);
+        }
+        if manifest.is_followed {
+            let next_at = Some(Timestamp::now().as_second() + i64::from(self.options.every));
+            self.archive.write_json(HEAD, &Head { next_at, ..Head::default() })?;
+        }
+        self.phase = Phase::Committing;
+        manifest.checksum = self.archive.write_json(MANIFEST, manifest)?;
+        self.phase = Phase::Complete;
+        removal::unmark(self.archive);
+        Ok(())
     }
 
     fn server_of(&self, master: &str) -> anyhow::Result<String> {
@@ -216,31 +284,19 @@ impl Taking<'_> {
         Ok(names.into_iter().filter_map(version).collect::<Vec<_>>().join(", "))
     }
 
-    /// Nodes show when the last backup was. One that does not take it is none of ours, or does not let us.
-    fn tell_nodes(&self, topology: &Topology, at: i64) {
-        for node in
-            topology.shards.iter().flat_map(|shard| shard.replicas.iter().chain([&shard.master]))
-        {
-            let _untold = self
-                .access
-                .connect(node)
-                .and_then(|mut node| node.call(&["SLOTWARD", "BACKUP", &at.to_string()]));
-        }
-    }
-
-    fn tell_result(&self, manifest: &Manifest) -> anyhow::Result<()> {
+    fn tell_result(&self, manifest: &Manifest) {
         let bytes: u64 = manifest.files().map(|file| file.bytes).sum();
         let from_replicas = manifest.shards.iter().filter(|shard| shard.source != shard.master);
-        say(&format!(
+        report(&format!(
             "Backup {}: all that was answered before {:.3}, {} shards ({} of them from replicas), {} MB; \
              writes waited for {} ms.",
-            self.name,
+            self.archive.name,
             manifest.at,
             manifest.shards.len(),
             from_replicas.count(),
             bytes.div_ceil(1_000_000),
             manifest.held_ms,
-        ))
+        ));
     }
 }
 
@@ -254,134 +310,34 @@ fn bar(index: usize) -> ProgressBar {
     bar
 }
 
+/// The threads that copy the shards. They end when this is dropped.
+struct Copiers {
+    reports: Receiver<(usize, Report)>,
+    orders: Vec<Sender<Order>>,
+    given_up: Arc<AtomicBool>,
+}
+
 impl Copiers {
-    /// The next report, or nothing for a moment. The end of one who copies is the end of all, unless it
-    /// had come to its own.
-    fn next(&self) -> anyhow::Result<Option<(usize, Report)>> {
-        match self.reports.recv_timeout(Duration::from_millis(100)) {
-            Ok((_, Report::Ended(Err(error)))) => Err(error),
-            Ok(report) => Ok(Some(report)),
-            Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => bail!("nobody copies any more"),
-        }
-    }
-
-    /// One thing of each shard, in their order; and what they told of later things meanwhile.
-    fn gather<T>(
-        &self,
-        count: usize,
-        pick: impl Fn(Report) -> Option<T>,
-    ) -> anyhow::Result<(Vec<T>, Early)> {
+    /// Waits for one report of each shard.
+    fn gather<T>(&self, pick: impl Fn(Report) -> Option<T>) -> anyhow::Result<Vec<T>> {
         let mut found = BTreeMap::new();
-        let mut early = Vec::new();
-        while found.len() < count {
+        while found.len() < self.orders.len() {
             stop::check()?;
-            match self.next()? {
-                Some((index, report @ (Report::Followed(..) | Report::Ended(_)))) => {
-                    early.push((index, report));
-                }
-                Some((index, report)) => _ = pick(report).map(|it| found.insert(index, it)),
-                None => {}
-            }
-        }
-        Ok((found.into_values().collect(), early))
-    }
-}
-
-/// Tries again for as long as a failover may take.
-fn patiently<T>(look: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        match look() {
-            Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
-            looked => return looked,
-        }
-    }
-}
-
-/// What follows a backup, on its way into increments.
-struct Following<'f> {
-    taking: &'f Taking<'f>,
-    topology: &'f Topology,
-    schedule: Schedule,
-    /// The last increment that is whole.
-    number: u32,
-    functions: Vec<u8>,
-    /// Ends that not all shards have reached.
-    open: BTreeMap<i64, BTreeMap<usize, Stretch>>,
-    /// Shards that have reached the last end.
-    ended: usize,
-}
-
-impl Following<'_> {
-    fn run(&mut self, copiers: &Copiers, early: Early) -> anyhow::Result<()> {
-        early.into_iter().try_for_each(|(index, report)| self.on_report(index, report))?;
-        let mut asked: Option<Instant> = None;
-        while self.ended < self.topology.shards.len() {
-            if stop::is_asked() && asked.is_none() {
-                asked = Some(Instant::now());
-                // No shard's clock has come so far yet.
-                let soon = Timestamp::now().as_second() + 3;
-                self.schedule.last.store(soon, Ordering::Release);
-            }
-            ensure!(
-                asked.is_none_or(|asked| asked.elapsed() < ENDING),
-                "a shard does not come to an end: the last seconds are missing"
-            );
-            if let Some((index, report)) = copiers.next()? {
-                self.on_report(index, report)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn on_report(&mut self, index: usize, report: Report) -> anyhow::Result<()> {
-        match report {
-            Report::Followed(until, stretch) => {
-                let stretches = self.open.entry(until).or_default();
-                stretches.insert(index, stretch);
-                if stretches.len() == self.topology.shards.len() {
-                    self.close(until)?;
+            match self.reports.recv_timeout(Duration::from_millis(100)) {
+                Ok((_, Report::Failed(error))) => return Err(error),
+                Ok((index, report)) => found.extend(pick(report).map(|picked| (index, picked))),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    bail!("the threads that copy the shards have ended")
                 }
             }
-            Report::Ended(_) => self.ended += 1,
-            Report::Begun | Report::Copied(_) => {}
         }
-        Ok(())
+        Ok(found.into_values().collect())
     }
+}
 
-    /// All shards have reached this end: what lies before it can be restored.
-    fn close(&mut self, until: i64) -> anyhow::Result<()> {
-        let stretches = self.open.remove(&until).unwrap_or_default().into_values().collect();
-        let Taking { access, store, name, .. } = self.taking;
-        // A failover may be under way.
-        let (topology, dump) = patiently(|| {
-            let topology = access.topology()?;
-            let dump = access.connect(&topology.shards[0].master)?.call(&["FUNCTION", "DUMP"])?;
-            Ok((topology, dump))
-        })?;
-        let slots = |topology: &Topology| -> Vec<_> {
-            topology.shards.iter().map(|shard| shard.slots.clone()).collect()
-        };
-        ensure!(
-            slots(&topology) == slots(self.topology),
-            "slots have changed their shard: a new backup is needed"
-        );
-        self.number += 1;
-        let dump = dump.as_bytes().unwrap_or_default();
-        let mut functions = None;
-        if dump != self.functions {
-            functions =
-                Some(put(*store, name, &format!("{:06}-functions.dump", self.number), dump)?);
-            self.functions = dump.to_vec();
-        }
-        let increment = Increment::new(until, stretches, functions);
-        increment.write(*store, name, self.number)?;
-        for line in losses::list(&[increment]) {
-            say(&format!("Backup {name}: {line}"))?;
-        }
-        self.taking.tell_nodes(&topology, until);
-        let until = Timestamp::from_second(until)?;
-        say(&format!("Backup {name}: can be restored to any second up to {until}."))
+impl Drop for Copiers {
+    fn drop(&mut self) {
+        self.given_up.store(true, Ordering::Relaxed);
     }
 }

@@ -1,14 +1,13 @@
 //! Reading the data set of another server while it is copied.
 //!
-//! It may hold what no node of ours can keep, such as values of modules. Whoever finds that out when he restores has no
-//! backup.
+//! It may hold what no node of ours can keep, such as values of modules. At the restore it would be too late.
 
-use std::io::{self, PipeWriter, Write};
+use std::io::{self, BufReader, PipeWriter, Read, Write};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, anyhow};
-
-use super::check::check_data_set;
+use slotward_keyspace::EncodingLimits;
+use slotward_rdb::{Event, ReadLimits, Reader};
 
 /// A data set that is being read.
 pub(super) struct Trial {
@@ -38,6 +37,28 @@ impl Trial {
         self.pipe = None;
         let read = self.thread.join().map_err(|_| anyhow!("the thread that reads it panicked"))?;
         read.context("the data set of this server is not understood")
+    }
+}
+
+/// Reads a data set to its end.
+fn check_data_set(source: &mut impl Read) -> anyhow::Result<()> {
+    let limits = EncodingLimits::default();
+    let source = BufReader::with_capacity(1 << 20, source);
+    let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
+    loop {
+        let from = reader.position();
+        match reader.next_event() {
+            Ok(Event::End) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => {
+                let to = reader.position();
+                if !error.is_damage() {
+                    return Err(error).context("it cannot be restored");
+                }
+                return Err(error)
+                    .with_context(|| format!("damaged between the bytes {from} and {to}"));
+            }
+        }
     }
 }
 

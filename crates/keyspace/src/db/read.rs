@@ -294,20 +294,7 @@ impl Db<'_> {
     pub fn object_info(&mut self, key: &Key<'_>) -> Option<ObjectInfo> {
         self.live(key)?;
         let view = self.stored(key)?;
-        let serialized_bytes = match view.value() {
-            ValueRef::String(string) => string.len(),
-            ValueRef::List(list) => list.heap_bytes(),
-            ValueRef::Hash(hash) => hash.heap_bytes(),
-            ValueRef::Set(set) => set.heap_bytes(),
-            ValueRef::ZSet(zset) => zset.heap_bytes(),
-            ValueRef::Stream(stream) => stream.heap_bytes(),
-            ValueRef::Array(array) => array.heap_bytes(),
-            ValueRef::VectorSet(set) => set.heap_bytes(),
-            ValueRef::Sketch(sketch) => sketch.heap_bytes(),
-            ValueRef::Json(document) => document.heap_bytes(),
-            ValueRef::Series(series) => series.heap_bytes(),
-            ValueRef::Suggestions(texts) => texts.heap_bytes(),
-        };
+        let serialized_bytes = view.value().content_bytes();
         Some(ObjectInfo {
             encoding: view.encoding(),
             memory_bytes: view.memory(),

@@ -131,6 +131,7 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
     node.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
     let map = node.slot_map.load();
     let leaves = matches!(open, Some(Open::Migrating(_)));
+    log_slots(node, &map, &slots);
     node.served.put(slot, map.is_mine(slot) && !leaves && !is_down(node, &map));
 }
 
@@ -169,8 +170,17 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     let is_served = |slot| {
         !is_down && map.is_mine(slot) && !slots.contains_key(&slot) && !closed.contains(slot)
     };
+    log_slots(node, map, &slots);
     node.served.set(is_served);
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
+}
+
+/// Has the log say whose keys are this shard's, for a backup that follows it.
+fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (Open, Origin)>) {
+    let shard = map.me().and_then(|me| map.topology().shard_of(me));
+    let owned = shard.map(|shard| shard.slots.clone()).unwrap_or_default();
+    let importing = open.keys().copied().filter(|slot| !owned.contains(*slot)).collect();
+    node.replication.on_slots(map.topology().version, &owned, &importing);
 }
 
 /// Whether nothing is to be served because slots lack a master.

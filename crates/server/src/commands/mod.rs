@@ -1,5 +1,6 @@
 //! The commands about the node itself: rows and handlers, family by family.
 
+pub(crate) mod backup;
 mod client;
 mod client_filter;
 mod cluster;

@@ -6,7 +6,7 @@ use slotward_cluster::{Member, MoveId};
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets, SeriesSearch};
 use slotward_config::{REDACTED, SetError, bytes_of, text_of};
 use slotward_failover::StageKey;
-use slotward_types::{Epoch, Incarnation, Millis};
+use slotward_types::{Epoch, Incarnation};
 
 use super::config::is_secret;
 use super::{ADMIN, container, recovery, row};
@@ -15,7 +15,6 @@ use crate::cluster::moves;
 use crate::cluster::questions::{self, Question as _};
 use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::platform::clock;
 use crate::services::pubsub::{Scope, relay};
 use crate::services::search::commands::questions as search;
 
@@ -224,7 +223,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 "Tells a node that there is a backup of this moment, for INFO.",
                 &[Arg::integer("unix-time-seconds")],
             ),
-            Handler::Immediate(backup),
+            Handler::Immediate(super::backup::note_time),
+        ),
+        NodeCommand::new(
+            sub(
+                "export",
+                3,
+                "Returns the commands that recreate the indexes or the shared settings, without secrets.",
+                &[Arg::string("indexes|settings")],
+            ),
+            Handler::Immediate(super::backup::export),
         ),
         NodeCommand::new(
             sub("status", 2, "Tells what the node's sentinels know of all nodes, as JSON.", &[]),
@@ -296,7 +304,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                  backup --follow` needs it.",
                 &[Arg::integer("seconds")],
             ),
-            Handler::Immediate(times),
+            Handler::Immediate(super::backup::times),
         ),
     ],
 )];
@@ -371,20 +379,6 @@ fn spublish(call: &mut NodeCall<'_>) -> CommandResult {
     relay(call, Scope::Shard)
 }
 
-/// Answers with the time that was told, at least.
-fn times(call: &mut NodeCall<'_>) -> CommandResult {
-    let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
-    let node = call.node;
-    let word = node.role.load();
-    if !word.is_master() || !node.role.holds_lease(word) || !node.replication.wants_writes() {
-        return Err(CmdError::text("ERR This node appends nothing to its log now"));
-    }
-    let now = clock::unix_now();
-    node.replication.tell_times_for(now, Millis(seconds.min(3600) * 1000));
-    call.reply.integer(now.0 / 1000);
-    Ok(())
-}
-
 fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         if call.held.is_some() {
@@ -406,13 +400,6 @@ fn group<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         call.reply.simple(&line.unwrap_or_default());
         Ok(())
     })
-}
-
-fn backup(call: &mut NodeCall<'_>) -> CommandResult {
-    let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
-    call.node.backed_up_at.fetch_max(at, Ordering::Relaxed);
-    call.reply.ok();
-    Ok(())
 }
 
 fn status<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {

@@ -3,10 +3,14 @@
 //! The line stands before everything whose command was read in that second or later. So whoever cuts the
 //! stream there has all that was answered before the second, by this node's clock, and nothing of what was
 //! sent after it began.
+//!
+//! In a cluster, `PING "slots VERSION;OWNED;IMPORTING"` precedes each such line, and the first write after the
+//! shard's slots have changed. It says which of the keys in the log count at that offset.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
+use slotward_cluster::SlotRanges;
 use slotward_types::{Millis, UnixMillis};
 
 use super::Replication;
@@ -21,12 +25,20 @@ const INHERITED: Millis = Millis(60_000);
 pub(super) struct Times {
     next: AtomicI64,
     until: AtomicI64,
-    turn: Mutex<()>,
+    turn: Mutex<Marks>,
+}
+
+#[derive(Debug, Default)]
+struct Marks {
+    /// The last second in the log.
+    second: i64,
+    /// The line about slots; empty outside a cluster.
+    slots: String,
 }
 
 impl Default for Times {
     fn default() -> Self {
-        Times { next: AtomicI64::new(NEVER), until: AtomicI64::new(0), turn: Mutex::new(()) }
+        Times { next: AtomicI64::new(NEVER), until: AtomicI64::new(0), turn: Mutex::default() }
     }
 }
 
@@ -47,8 +59,8 @@ impl Times {
     /// Tells the time, if nobody has done so meanwhile. Everybody who finds a mark due comes here before
     /// appending anything.
     #[cold]
-    fn tell(&self, now: UnixMillis, append: impl FnOnce(i64)) {
-        let _turn = self.turn.lock();
+    fn tell(&self, now: UnixMillis, mut append: impl FnMut(&str)) {
+        let mut marks = self.turn.lock();
         if !self.is_due(now) {
             return;
         }
@@ -57,7 +69,12 @@ impl Times {
             return;
         }
         let second = now.0.div_euclid(1000);
-        append(second);
+        if !marks.slots.is_empty() {
+            append(&marks.slots);
+        }
+        if std::mem::replace(&mut marks.second, second) != second {
+            append(&second.to_string());
+        }
         self.next.store((second + 1) * 1000, Ordering::Release);
     }
 }
@@ -67,9 +84,7 @@ impl Replication {
     #[inline]
     pub(crate) fn tell_time(&self, now: UnixMillis) {
         if self.times.is_due(now) {
-            self.times.tell(now, |second| {
-                self.append_signal(&[b"PING", second.to_string().as_bytes()]);
-            });
+            self.times.tell(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
         }
     }
 
@@ -78,6 +93,15 @@ impl Replication {
     pub(crate) fn tell_times_for(&self, now: UnixMillis, millis: Millis) {
         self.times.want(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
         self.tell_time(now);
+    }
+
+    /// To be called before new slots are served, and before the keys of former ones are removed.
+    pub(crate) fn on_slots(&self, version: u64, owned: &SlotRanges, importing: &SlotRanges) {
+        let mut marks = self.times.turn.lock();
+        marks.slots = format!("slots {version};{owned};{importing}");
+        if self.times.next.load(Ordering::Acquire) != NEVER {
+            self.times.next.store(0, Ordering::Release);
+        }
     }
 
     /// Our master has told the time: we go on with it, should we take its place.
@@ -98,7 +122,7 @@ mod tests {
         let mut marks = Vec::new();
         let mut tell = |now| {
             if times.is_due(UnixMillis(now)) {
-                times.tell(UnixMillis(now), |second| marks.push(second));
+                times.tell(UnixMillis(now), |second| marks.push(second.parse::<i64>().unwrap()));
             }
         };
         tell(5000);

@@ -1,7 +1,15 @@
 //! `slotward restore`: a backup becomes the content of a cluster, of whatever number of shards.
+//!
+//! **Invariant:** the target changes only after the whole backup was fetched, replayed, and verified against it.
 
+mod cluster;
+mod dataset;
+mod definitions;
 mod engine;
-mod pour;
+mod folders;
+mod plan;
+mod preflight;
+mod scratch;
 
 use std::path::PathBuf;
 
@@ -9,16 +17,22 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use jiff::Timestamp;
 
-use super::manifest::{Increment, Manifest, Stretch, backups, increments};
-use super::store::{self, FileSeal, Store, StoreOptions, Unsealing};
+use super::archive::{Archive, checksum};
+use super::encryption::{IdentityOptions, Keys};
+use super::report;
+use super::state::Kind;
+use super::store::{self, StoreOptions};
 use crate::access::Access;
-use crate::cluster::say;
 use crate::stop;
-use engine::Workshop;
-use pour::{Cluster, Folders, Target};
+use cluster::Cluster;
+pub(super) use dataset::Dataset;
+pub(super) use definitions::Definitions;
+pub(super) use plan::Plan;
+pub(super) use scratch::Scratch;
 
 /// The options of `restore`.
 #[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub(crate) struct Options {
     /// Where from: a folder, or s3://BUCKET/PREFIX
     store: String,
@@ -36,9 +50,32 @@ pub(crate) struct Options {
     /// Drop what the cluster or the folders hold
     #[arg(long)]
     replace: bool,
-    /// A folder with room for twice the data of a shard
+    /// A folder with room for the backup, and one shard more
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
+    /// Restore the users, except the one that restores and the one that nodes log in as
+    #[arg(long, conflicts_with = "folders")]
+    users: bool,
+    /// Restore the settings that all nodes share, except secrets
+    #[arg(long, conflicts_with = "folders")]
+    settings: bool,
+    /// Leave out search indexes, for a target that cannot have them
+    #[arg(long)]
+    skip_indexes: bool,
+    /// Restore up to the first missing or damaged increment
+    #[arg(long)]
+    accept_gap: bool,
+    /// Go on even if the keys may not fit in maxmemory
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Continue an interrupted restore, with the files that it has left in --scratch
+    #[arg(long)]
+    resume: bool,
+    /// Verify the backup against the target, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    identity: IdentityOptions,
     #[command(flatten)]
     store_options: StoreOptions,
 }
@@ -51,154 +88,80 @@ fn moment(text: &str) -> Result<Timestamp, String> {
     })
 }
 
-/// Up to where a backup is restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Until {
-    /// The moment of the backup itself.
-    Moment,
-    /// The beginning of a second.
-    Second(i64),
-    /// The end of everything that followed.
-    End,
+impl Options {
+    /// Why this kind is not restored, if it is not.
+    fn omits(&self, kind: Kind) -> Option<&'static str> {
+        match kind {
+            Kind::Functions => None,
+            Kind::Indexes => self.skip_indexes.then_some("--skip-indexes"),
+            Kind::Users | Kind::Settings if !self.folders.is_empty() => {
+                Some("snapshots do not hold them")
+            }
+            Kind::Users => (!self.users).then_some("--users restores them"),
+            Kind::Settings => (!self.settings).then_some("--settings restores them"),
+        }
+    }
 }
 
 /// Restores a backup.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
+    const UNCHANGED: &str = "nothing was changed";
     ensure!(
         access.is_told() == options.folders.is_empty(),
         "where to? Either --cluster HOST:PORT names a node of a cluster, or --folders data folders"
     );
+    ensure!(
+        options.to_time.is_none_or(|time| time.subsec_nanosecond() == 0),
+        "--to-time takes whole seconds"
+    );
     stop::listen()?;
-    let store = store::open(&options.store, &options.store_options)?;
-    let second = options.to_time.map(|time| {
-        ensure!(time.subsec_nanosecond() == 0, "--to-time takes whole seconds");
-        Ok(time.as_second())
-    });
-    let plan = Plan::find(&*store, options.name.as_deref(), second.transpose()?)?;
-    say(&format!("Restoring {}: all that was answered before {:.3}.", plan.name, plan.moment()?))?;
-    let workshop = Workshop::new(options.scratch.as_deref())?;
-    let functions = plan.functions(&*store)?;
-    let mut target: Box<dyn Target> = match &options.folders[..] {
-        [] => Box::new(Cluster::open(access, options.replace, functions)?),
-        folders => Box::new(Folders::open(folders, options.replace, &functions)?),
+    let keys = &Keys::for_reading(&options.identity)?;
+    let store = &*store::open(&options.store, &options.store_options)?;
+    let (name, manifest) = plan::choose(store, options)?;
+    let archive = Archive { store, name: &name, keys };
+    let plan = Plan::read(archive, manifest, options)?;
+    report(&format!("Restoring {name}: all that was answered before {:.3}.", plan.moment()?));
+    let id = checksum(&serde_json::json!([
+        plan.manifest.checksum,
+        plan.second,
+        access.named(),
+        format!("{:?}", options.folders)
+    ]));
+    let mut scratch = match options.dry_run {
+        true => Scratch::temporary(options.scratch.as_deref())?,
+        false => Scratch::open(options.scratch.as_deref(), &id[..16], options.resume)?,
     };
-    let mut keys = 0;
-    for index in 0..plan.manifest.shards.len() {
-        let snapshot = workshop.snapshot(&plan, index, &*store)?;
-        if index == 0 {
-            // Not before something has been read that can take the place of what is there.
-            target.begin()?;
-        }
-        keys += pour::pour(&snapshot, index, &mut *target)?;
+    let may_hold_keys = options.replace || scratch.has_begun();
+    match access.is_told() {
+        true => drop(Cluster::connect(access, may_hold_keys)?),
+        false => folders::check(&options.folders, options.replace)?,
     }
-    let where_to = target.finish()?;
-    say(&format!("{keys} keys were restored. {where_to}"))
-}
-
-/// What is to be read.
-struct Plan {
-    name: String,
-    manifest: Manifest,
-    increments: Vec<Increment>,
-    until: Until,
-}
-
-impl Plan {
-    /// The backup of this name, or the newest that reaches back far enough.
-    fn find(store: &dyn Store, name: Option<&str>, second: Option<i64>) -> anyhow::Result<Plan> {
-        let names = match name {
-            Some(name) => vec![name.to_owned()],
-            None => backups(store)?,
-        };
-        ensure!(!names.is_empty(), "there is no backup");
-        let mut first = None;
-        for name in names.into_iter().rev() {
-            let manifest = Manifest::read(store, &name)?;
-            let manifest = manifest.with_context(|| format!("there is no backup {name}"))?;
-            if second.is_none_or(|second| second >= manifest.first_second()) {
-                return Plan::of(store, name, manifest, second);
-            }
-            first = Some(manifest.first_second());
-        }
-        let first = Timestamp::from_second(first.unwrap_or_default())?;
-        anyhow::bail!("no backup reaches back to that second: the first is {first}")
-    }
-
-    fn of(
-        store: &dyn Store,
-        name: String,
-        manifest: Manifest,
-        second: Option<i64>,
-    ) -> anyhow::Result<Plan> {
-        let (mut increments, damage) = increments(store, &name, &manifest)?;
-        let until = match (second, increments.last()) {
-            (None, None) => Until::Moment,
-            (None, Some(_)) => Until::End,
-            (Some(second), last) => {
-                let end = last.map_or(manifest.first_second() - 1, |last| last.until);
-                let why = damage.as_ref().map(|damage| format!("; {damage:#}")).unwrap_or_default();
-                ensure!(
-                    second <= end,
-                    "the backup {name} ends at {}{why}",
-                    Timestamp::from_second(end)?
-                );
-                Until::Second(second)
-            }
-        };
-        if let (None, Some(damage)) = (second, damage) {
-            say(&format!("Warning: what followed ends early: {damage:#}"))?;
-        }
-        if let Until::Second(second) = until {
-            let needed = increments.partition_point(|increment| increment.until < second) + 1;
-            increments.truncate(needed);
-        }
-        Ok(Plan { name, manifest, increments, until })
-    }
-
-    /// Before which moment that was answered which is restored.
-    fn moment(&self) -> anyhow::Result<Timestamp> {
-        Ok(match (self.until, self.increments.last()) {
-            (Until::Second(second), _) => Timestamp::from_second(second)?,
-            (Until::End, Some(last)) => Timestamp::from_second(last.until)?,
-            _ => self.manifest.at,
-        })
-    }
-
-    /// The logs of a shard after its data set, in order. The last is to be read up to a second, if one is
-    /// given.
-    fn logs(&self, index: usize) -> (Vec<&FileSeal>, Option<i64>) {
-        let shard = &self.manifest.shards[index];
-        let stretches = self.increments.iter().map(|increment| &increment.shards[index]);
-        let last_has_log =
-            self.increments.last().is_some_and(|last| last.shards[index].log.is_some());
-        let logs = stretches.filter_map(|Stretch { log, .. }| log.as_ref());
-        let logs = shard.log.iter().chain(logs).collect();
-        let until = match (self.until, self.increments.last()) {
-            (Until::Second(second), Some(last)) => {
-                Some(second).filter(|second| *second < last.until)
-            }
-            _ => None,
-        };
-        (logs, until.filter(|_| last_has_log))
-    }
-
-    /// The functions, as `FUNCTION DUMP` gave them. Changes are known from one increment to the next: those
-    /// of the one in which the time lies are left out.
-    fn functions(&self, store: &dyn Store) -> anyhow::Result<Vec<u8>> {
-        let whole = match (self.until, self.increments.last()) {
-            (Until::Second(second), Some(last)) if second < last.until => self.increments.len() - 1,
-            _ => self.increments.len(),
-        };
-        let changed = self.increments[..whole].iter().rev().find_map(|it| it.functions.as_ref());
-        let Some(seal) = changed.or(self.manifest.functions.as_ref()) else {
-            return Ok(Vec::new());
-        };
-        let mut dump = Vec::new();
-        let mut file = Unsealing::open(store, &self.name, seal)?;
-        std::io::Read::read_to_end(&mut file, &mut dump)?;
-        file.finish()?;
-        Ok(dump)
-    }
+    let mut definitions =
+        Definitions::read(&plan, |kind| options.omits(kind)).context(UNCHANGED)?;
+    let dataset = Dataset::fetch(&plan, &scratch).context(UNCHANGED)?;
+    definitions.verify(&dataset, &scratch).context(UNCHANGED)?;
+    let result = if access.is_told() {
+        let mut cluster = Cluster::connect(access, may_hold_keys)?;
+        preflight::check(&mut cluster, &dataset, &mut definitions, options).context(UNCHANGED)?;
+        let fill = || cluster.fill(&dataset, &mut definitions, &mut scratch, options);
+        (!options.dry_run).then(fill).transpose().with_context(|| {
+            let time = plan.second.and_then(|_| plan.moment().ok()).map(|time| format!(" --to-time {time}"));
+            let (time, files) = (time.unwrap_or_default(), scratch.path().display());
+            format!("the restore is incomplete; continue with --resume --name {name}{time}, or remove {files}")
+        })?
+    } else if options.dry_run {
+        dataset.scan("verifying", |_, _| Ok(())).map(|_| None)?
+    } else {
+        Some(folders::fill(&options.folders, &dataset, &definitions)?)
+    };
+    scratch.finish();
+    report(
+        result
+            .as_deref()
+            .unwrap_or("The backup can be restored there. Nothing was changed (--dry-run)."),
+    );
+    definitions.summary(result.is_some()).iter().for_each(|line| report(line));
+    Ok(())
 }
 
 #[cfg(test)]

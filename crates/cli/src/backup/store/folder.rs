@@ -12,7 +12,7 @@ use slotward_system::{Folder, sync_folder};
 use super::{Kept, Store, Upload};
 
 /// What a file is called until it is whole. No backup's file is called so.
-const UNFINISHED: &str = ".unfinished";
+pub(in crate::backup) const UNFINISHED: &str = ".unfinished";
 
 /// A folder, with a folder for each backup.
 pub(super) struct FolderStore(PathBuf);
@@ -27,6 +27,7 @@ impl FolderStore {
 struct FolderUpload {
     file: Replacement,
     name: String,
+    unfinished: PathBuf,
 }
 
 impl Write for FolderUpload {
@@ -40,6 +41,10 @@ impl Write for FolderUpload {
 }
 
 impl Upload for FolderUpload {
+    fn make_private(&self) {
+        slotward_system::make_private(&self.unfinished);
+    }
+
     fn finish(self: Box<Self>) -> anyhow::Result<()> {
         Ok(self.file.commit(&self.name)?)
     }
@@ -68,7 +73,11 @@ impl Store for FolderStore {
         let name = path.file_name().and_then(|name| name.to_str()).with_context(text)?.to_owned();
         let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
         let file = Replacement::begin(disk, &format!("{name}{UNFINISHED}")).with_context(text)?;
-        Ok(Box::new(FolderUpload { file, name }))
+        Ok(Box::new(FolderUpload {
+            file,
+            unfinished: folder.join(format!("{name}{UNFINISHED}")),
+            name,
+        }))
     }
 
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>> {
@@ -97,10 +106,16 @@ impl Store for FolderStore {
                 let entry = entry?;
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 let name = format!("{folder}{name}");
-                let about = entry.metadata()?;
+                let about = match entry.metadata() {
+                    // A running backup has renamed it.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    about => about?,
+                };
                 if about.is_dir() {
                     let name = format!("{name}/");
-                    if name.starts_with(prefix) || prefix.starts_with(&name) {
+                    if name != "lost+found/"
+                        && (name.starts_with(prefix) || prefix.starts_with(&name))
+                    {
                         folders.push(name);
                     }
                 } else if name.starts_with(prefix) {

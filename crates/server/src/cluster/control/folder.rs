@@ -17,7 +17,8 @@ use super::SentinelGroup;
 const STATE: (&str, &str) = ("slotward-node-", ".state");
 const LOCK: (&str, &str) = ("slotward-node-", ".lock");
 /// What else it keeps: its group of sentinels, its own sentinel, what it decided alone, what all nodes have alike.
-const KEPT: [(&str, &str); 8] = [
+const KEPT: [(&str, &str); 9] = [
+    ("slotward-last-backup-", ""),
     ("slotward-keys-", ""),
     ("slotward-password-", ""),
     ("slotward-cluster-", ".bin"),

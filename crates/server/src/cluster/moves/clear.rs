@@ -112,6 +112,7 @@ async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() ->
         view.remove(&node.keyspace.key(name));
     }
     let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
+    node.replication.tell_time(now);
     node.replication.append(Some(slot), &[(db, command.as_args())]);
     node.moves.note_removal(slot);
     node.tracking.flush();

@@ -517,6 +517,7 @@ impl Shell {
                     ref together => {
                         let ((slot, db), which) = (together[0].place(), at..at + together.len());
                         let append = || {
+                            node.replication.tell_time(clock::unix_now());
                             node.replication.append_encoded(Some(slot), db, units.bytes(which));
                         };
                         applier.apply_in_slot(together, append).await;
@@ -554,6 +555,7 @@ async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> Result<(), 
         Unapplied::check(node, &commands)?;
         let slot = slot_of_unit(node, &commands);
         let append = || {
+            node.replication.tell_time(clock::unix_now());
             node.replication.append(slot, &commands);
         };
         applier.apply(&commands, append).await;

@@ -10,7 +10,7 @@ use slotward_resp::encode_command;
 
 use crate::node::live::Live;
 use crate::platform::clock;
-use crate::services::search::stored::StoredSearch;
+use crate::services::search::stored::index_commands;
 
 /// Writes the base from the snapshot in another file, which goes. Gives its length.
 pub(super) fn write(
@@ -53,9 +53,7 @@ fn transcribe(
                 encode_command(&mut commands, [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &text]);
             }
             Event::ModuleData(data) => {
-                let mut search = StoredSearch::default();
-                search.read(data)?;
-                for command in search.commands() {
+                for command in index_commands(data)? {
                     encode_command(&mut commands, command.iter().map(Vec::as_slice));
                 }
             }

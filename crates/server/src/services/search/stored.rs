@@ -315,6 +315,16 @@ impl StoredSearch {
     }
 }
 
+/// The commands that recreate the indexes or dictionaries of a snapshot.
+///
+/// # Errors
+/// When they are in an unknown format.
+pub fn index_commands(data: ModuleData) -> Result<Vec<Vec<Vec<u8>>>, InvalidParts> {
+    let mut search = StoredSearch::default();
+    search.read(data)?;
+    Ok(search.commands())
+}
+
 /// A text, which ends with a zero byte.
 fn text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     let mut text = parts.string()?;

@@ -1,7 +1,4 @@
 //! How an S3 store is reached: options, then the variables and files that other tools of S3 read.
-//!
-//! Reads and asks nobody: keys that a machine, a container or a token service would hand out are not
-//! fetched. The error of a store that refuses us says how to export them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,6 +11,7 @@ use crate::backup::store::StoreOptions;
 
 /// The region of Amazon's first buckets. Most other stores pass over what region is named.
 const REGION: &str = "us-east-1";
+pub(super) const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 /// What a profile says that has no keys of its own.
 const KEYS_ELSEWHERE: [&str; 8] = [
     "role_arn",
@@ -27,14 +25,17 @@ const KEYS_ELSEWHERE: [&str; 8] = [
 ];
 
 /// How a store is reached.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct S3Access {
     /// Where it is, if it is not Amazon's.
     pub(super) endpoint: Option<String>,
     /// The region that requests are signed for.
     pub(super) region: String,
-    /// The keys; without them, requests are not signed.
+    /// Keys that stand in the environment or the profile.
     pub(super) keys: Option<Credentials>,
+    /// The variable or setting that names another source of keys.
+    pub(super) key_source: Option<&'static str>,
+    pub(super) profile: Profile,
     /// Whether the bucket's name stands in the path or in the host, if that was told.
     pub(super) style: Option<UrlStyle>,
     /// A file with the certificates that are trusted, instead of the public authorities.
@@ -89,8 +90,13 @@ impl S3Access {
             endpoint,
             region: region.unwrap_or_else(|| REGION.to_owned()),
             keys: keys(surroundings, &profile)?,
+            key_source: KEYS_ELSEWHERE
+                .into_iter()
+                .find(|name| profile.get(name).is_some())
+                .or_else(|| told(&[WEB_IDENTITY]).map(|_| WEB_IDENTITY)),
             style,
             authorities: authorities.map(PathBuf::from),
+            profile,
         })
     }
 }
@@ -127,21 +133,12 @@ fn keys(surroundings: &Surroundings<'_>, profile: &Profile) -> anyhow::Result<Op
         (Some(key), Some(secret)) => {
             Ok(Some(credentials(key, secret, profile.get("aws_session_token"))))
         }
-        (None, None) => {
-            let elsewhere = KEYS_ELSEWHERE.into_iter().find(|name| profile.get(name).is_some());
-            match elsewhere {
-                Some(setting) => bail!(
-                    "the profile '{name}' gets its keys by {setting}, which is not supported here; \
-                     `aws configure export-credentials --profile {name} --format env` prints keys to set"
-                ),
-                None => Ok(None),
-            }
-        }
+        (None, None) => Ok(None),
         _ => bail!("the profile '{name}' has one of two keys only"),
     }
 }
 
-fn credentials(key: String, secret: String, token: Option<String>) -> Credentials {
+pub(super) fn credentials(key: String, secret: String, token: Option<String>) -> Credentials {
     match token {
         Some(token) => Credentials::new_with_token(key, secret, token),
         None => Credentials::new(key, secret),
@@ -153,11 +150,13 @@ type Sections = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The settings that go by one name.
 #[derive(Debug, Default)]
-struct Profile {
+pub(super) struct Profile {
     name: String,
     settings: BTreeMap<String, String>,
     /// What the section of services says that the profile names.
     services: BTreeMap<String, String>,
+    /// The keys of its `source_profile`, if they stand in the files.
+    pub(super) source_keys: Option<Credentials>,
 }
 
 impl Profile {
@@ -193,10 +192,22 @@ impl Profile {
         settings.extend(kept.unwrap_or_default());
         let services = settings.get("services").map(|name| format!("services {name}"));
         let services = services.and_then(|name| config.remove(&name)).unwrap_or_default();
-        Ok(Profile { name, settings, services })
+        let source_keys = settings.get("source_profile").and_then(|source| {
+            let sections =
+                [keys.get(source), config.get(&format!("profile {source}")), config.get(source)];
+            let get = |name| {
+                sections.iter().flatten().find_map(|section| section.get::<str>(name).cloned())
+            };
+            Some(credentials(
+                get("aws_access_key_id")?,
+                get("aws_secret_access_key")?,
+                get("aws_session_token"),
+            ))
+        });
+        Ok(Profile { name, settings, services, source_keys })
     }
 
-    fn get(&self, name: &str) -> Option<String> {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
         self.settings.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
@@ -245,7 +256,6 @@ mod tests {
     const CONFIG: &str = "\u{feff}[default]\nregion = eu-north-1 # near\n\n\
         [profile r2]\nregion=auto\nservices = cloud\n\
         [services cloud]\ns3 =\n  endpoint_url = https://r2.test\n  addressing_style = path\n\
-        [profile role]\nrole_arn = arn:aws:iam::1:role/x\n\
         [profile half]\naws_access_key_id = a\n";
     const KEYS: &str = "; kept by hand\n[default]\naws_access_key_id = da\naws_secret_access_key = ds\n\
         [r2]\naws_access_key_id = ra\naws_secret_access_key = rs=/+\naws_session_token = rt\n";
@@ -272,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_store_is_found_as_other_tools_find_it() {
-        let no_options = || StoreOptions { s3_endpoint: None, s3_region: None };
+        let no_options = StoreOptions::default;
         let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s\n")];
         let no_files = [("HOME", "/nowhere")];
         for (why, variables, want) in [
@@ -318,15 +328,17 @@ mod tests {
         ] {
             assert_eq!(found(&no_options(), &variables).unwrap(), want, "{why}");
         }
-        let options =
-            StoreOptions { s3_endpoint: Some("o".to_owned()), s3_region: Some("p".to_owned()) };
+        let options = StoreOptions {
+            s3_endpoint: Some("o".to_owned()),
+            s3_region: Some("p".to_owned()),
+            s3_credentials: None,
+        };
         let variables = [("AWS_ENDPOINT_URL_S3", "v"), ("AWS_REGION", "y")];
         assert_eq!(found(&options, &variables).unwrap(), "o p da ds -", "options come first");
         for (why, variables, want) in [
             ("half a pair", vec![keys[0]], "AWS_SECRET_ACCESS_KEY is not"),
             ("half a pair in a file", vec![("AWS_PROFILE", "half")], "one of two keys"),
             ("a profile that is nowhere", vec![("AWS_PROFILE", "lost")], "no profile 'lost'"),
-            ("keys that others hand out", vec![("AWS_PROFILE", "role")], "by role_arn"),
         ] {
             let error = found(&no_options(), &variables).unwrap_err();
             assert!(error.contains(want), "{why}: {error}");

@@ -3,6 +3,7 @@
 
 mod access;
 mod answer;
+mod credentials;
 mod download;
 mod session;
 mod upload;
@@ -18,6 +19,8 @@ use rusty_s3::Method;
 use super::{Kept, Store, StoreOptions, Upload};
 use access::S3Access;
 use answer::{Listed, Listing, Next};
+use credentials::CredentialCache;
+pub(super) use credentials::MetadataService;
 use download::Download;
 use session::{Request, Session};
 use upload::S3Upload;
@@ -36,7 +39,11 @@ impl S3Store {
         options: &StoreOptions,
     ) -> anyhow::Result<S3Store> {
         ensure!(!bucket.is_empty(), "the name of the bucket is missing");
-        let session = Arc::new(Session::new(S3Access::find(options)?, bucket)?);
+        let session = Arc::new(Session::new(
+            S3Access::find(options)?,
+            CredentialCache::new(options),
+            bucket,
+        )?);
         let prefix = match prefix.trim_matches('/') {
             "" => String::new(),
             prefix => format!("{prefix}/"),

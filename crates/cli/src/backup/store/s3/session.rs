@@ -21,6 +21,7 @@ use ureq::{Agent, Body};
 
 use super::access::S3Access;
 use super::answer::Refusal;
+use super::credentials::CredentialCache;
 use crate::stop;
 
 /// How long a signed address counts, in seconds.
@@ -64,6 +65,7 @@ impl<'r> Request<'r> {
 /// A bucket that is spoken to.
 pub(super) struct Session {
     access: S3Access,
+    credentials: CredentialCache,
     name: String,
     /// Where it is, as far as is known: its store may know better.
     place: Mutex<Place>,
@@ -141,11 +143,23 @@ impl Place {
 
 impl Session {
     /// Speaks to nobody yet.
-    pub(super) fn new(access: S3Access, name: &str) -> anyhow::Result<Session> {
+    pub(super) fn new(
+        access: S3Access,
+        credentials: CredentialCache,
+        name: &str,
+    ) -> anyhow::Result<Session> {
         let place = Place::new(&access, name, access.endpoint.clone(), access.region.clone())?;
         let agent = agent(&access)?;
+        credentials.get(&agent)?;
         let (name, place) = (name.to_owned(), Mutex::new(place));
-        Ok(Session { access, name, place, agent, has_answered: AtomicBool::new(false) })
+        Ok(Session {
+            access,
+            credentials,
+            name,
+            place,
+            agent,
+            has_answered: AtomicBool::new(false),
+        })
     }
 
     /// Sends a request whose answer is short; gives the answer and its text.
@@ -185,7 +199,7 @@ impl Session {
                 Ok(taken) => return Ok(taken),
                 Err(refusal) => refusal,
             };
-            if moves < MOVES && self.follow(&refusal) {
+            if moves < MOVES && (self.follow(&refusal) || self.has_new_keys(&refusal)) {
                 moves += 1;
                 continue;
             }
@@ -206,7 +220,11 @@ impl Session {
         request: &Request<'_>,
         checksum: Option<&str>,
     ) -> Result<Response<Body>, Refusal> {
-        let address = self.address(request);
+        let keys = self
+            .credentials
+            .get(&self.agent)
+            .map_err(|error| Refusal { text: format!("{error:#}"), ..Refusal::default() })?;
+        let address = self.address(request, keys.as_ref());
         let sent = match request.method {
             Method::Put => {
                 let put = self.agent.put(&address);
@@ -238,14 +256,19 @@ impl Session {
         Err(refusal)
     }
 
-    fn address(&self, request: &Request<'_>) -> String {
+    /// Reads the credentials again if the store has refused them. Returns whether they have changed lately.
+    fn has_new_keys(&self, refusal: &Refusal) -> bool {
+        matches!(refusal.status, 400 | 401 | 403) && self.credentials.renew(&self.agent)
+    }
+
+    fn address(&self, request: &Request<'_>, keys: Option<&Credentials>) -> String {
         let Place { bucket, region, .. } = &*self.place.lock();
         let mut url = match request.key {
             Some(key) => bucket.object_url(key),
             None => bucket.base_url().clone(),
         };
         let query = request.query.iter().copied();
-        let Some(keys) = &self.access.keys else {
+        let Some(keys) = keys else {
             if !request.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(query);
             }
@@ -270,10 +293,12 @@ impl Session {
     }
 
     fn advise(&self, refusal: &mut Refusal) {
-        if matches!(refusal.status, 401 | 403) && self.access.keys.is_none() {
+        if matches!(refusal.status, 401 | 403)
+            && matches!(self.credentials.get(&self.agent), Ok(None))
+        {
             refusal.advise(
                 "no keys were given: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or a profile, name them, and \
-                 `aws configure export-credentials --format env` prints those of a role",
+                 --s3-credentials gets those of a container or an instance",
             );
         } else if let (300..400, Some(place)) = (refusal.status, refusal.place.clone()) {
             refusal.advise(&format!("it sends us to {place}: name that by --s3-endpoint"));
@@ -334,7 +359,7 @@ mod tests {
 
     fn access(endpoint: Option<&str>, region: &str) -> S3Access {
         let (endpoint, region) = (endpoint.map(str::to_owned), region.to_owned());
-        S3Access { endpoint, region, keys: None, style: None, authorities: None }
+        S3Access { endpoint, region, ..S3Access::default() }
     }
 
     fn place(name: &str, endpoint: Option<&str>, region: &str) -> anyhow::Result<Place> {

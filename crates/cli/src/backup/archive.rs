@@ -1,0 +1,230 @@
+//! The files of one backup, with checksums and encryption.
+//!
+//! A checksum covers the bytes in the store, so it can be verified without a private key.
+
+use std::io::{self, BufReader, Read, Write};
+
+use age::stream::StreamWriter;
+use anyhow::{Context, ensure};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::encryption::{Keys, SUFFIX};
+use super::store::{Store, Upload};
+
+const JSON_BYTES_MAX: u64 = 256 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// The store has answered, and a file is missing or wrong. Any other error says nothing about the backup.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Damage(pub(super) String);
+
+/// A file as a manifest names it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileSeal {
+    /// Its name, without the backup's folder.
+    pub(super) name: String,
+    /// How long it is.
+    pub(super) bytes: u64,
+    /// Its checksum, in hexadecimal digits.
+    pub(super) sha256: String,
+}
+
+/// A backup's folder in its store.
+#[derive(Clone, Copy)]
+pub(super) struct Archive<'a> {
+    pub(super) store: &'a dyn Store,
+    pub(super) name: &'a str,
+    pub(super) keys: &'a Keys,
+}
+
+impl Archive<'_> {
+    pub(super) fn path(&self, file: &str) -> String {
+        format!("{}/{file}", self.name)
+    }
+
+    /// Begins a file of about this size; 0 if it is unknown.
+    pub(super) fn create(&self, file: &str, bytes_expected: u64) -> anyhow::Result<FileWriter> {
+        self.create_as(file, bytes_expected, false)
+    }
+
+    fn create_as(
+        &self,
+        file: &str,
+        bytes_expected: u64,
+        is_private: bool,
+    ) -> anyhow::Result<FileWriter> {
+        let name = format!("{file}{}", if self.keys.encrypts() { SUFFIX } else { "" });
+        let upload = self.store.create(&self.path(&name), bytes_expected)?;
+        if is_private {
+            upload.make_private();
+        }
+        let hashed = Hashed::new(upload, name);
+        Ok(match self.keys.encrypts() {
+            true => FileWriter::Encrypted(Box::new(self.keys.encrypt(hashed)?)),
+            false => FileWriter::Plain(Box::new(hashed)),
+        })
+    }
+
+    /// Writes a whole file.
+    pub(super) fn put(
+        &self,
+        file: &str,
+        content: &[u8],
+        is_private: bool,
+    ) -> anyhow::Result<FileSeal> {
+        let mut writer = self.create_as(file, content.len() as u64, is_private)?;
+        writer.write_all(content).with_context(|| format!("cannot write {file}"))?;
+        writer.finish()
+    }
+
+    /// Has `read` read a file's content, and verifies the file.
+    pub(super) fn read<T>(
+        &self,
+        seal: &FileSeal,
+        read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        self.read_stored(seal, |stored| match seal.name.ends_with(SUFFIX) {
+            true => read(&mut self.keys.decrypt(stored)?),
+            false => read(stored),
+        })
+    }
+
+    /// Verifies a file's length and checksum.
+    pub(super) fn verify(&self, seal: &FileSeal) -> anyhow::Result<()> {
+        self.read_stored(seal, |_| Ok(()))
+    }
+
+    fn read_stored<T>(
+        &self,
+        seal: &FileSeal,
+        read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let path = self.path(&seal.name);
+        let file =
+            self.store.open(&path, 0)?.ok_or_else(|| Damage(format!("{path} is missing")))?;
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, Hashed::new(file, seal.name.clone()));
+        let outcome = read(&mut file).with_context(|| format!("cannot read {path}"));
+        io::copy(&mut file, &mut io::sink()).with_context(|| format!("cannot read {path}"))?;
+        let FileSeal { bytes, sha256, .. } = file.get_ref().seal();
+        ensure!(
+            bytes == seal.bytes,
+            Damage(format!("{path} is damaged: it has {bytes} bytes, not {}", seal.bytes))
+        );
+        ensure!(
+            sha256 == seal.sha256,
+            Damage(format!("{path} is damaged: its checksum is {sha256}, not {}", seal.sha256))
+        );
+        outcome
+    }
+
+    /// Writes a document, never encrypted. Returns its checksum.
+    pub(super) fn write_json(&self, file: &str, value: &impl Serialize) -> anyhow::Result<String> {
+        let text = serde_json::to_string_pretty(value)? + "\n";
+        Archive { keys: &Keys::default(), ..*self }.put(file, text.as_bytes(), false)?;
+        Ok(checksum(&serde_json::to_value(value)?))
+    }
+
+    /// Reads a document and its checksum; `None` if the store says that there is none.
+    pub(super) fn read_json<T: DeserializeOwned>(
+        &self,
+        file: &str,
+    ) -> anyhow::Result<Option<(T, String)>> {
+        let (path, mut text) = (self.path(file), Vec::new());
+        let Some(file) = self.store.open(&path, 0)? else { return Ok(None) };
+        file.take(JSON_BYTES_MAX)
+            .read_to_end(&mut text)
+            .with_context(|| format!("cannot read {path}"))?;
+        let parse = || {
+            let value: serde_json::Value =
+                serde_json::from_slice(slotward_config::without_mark(&text)?)?;
+            anyhow::Ok((T::deserialize(&value)?, checksum(&value)))
+        };
+        Ok(Some(parse().map_err(|error| Damage(format!("{path} is damaged: {error}")))?))
+    }
+}
+
+/// The SHA-256 of a document with sorted keys and no white space.
+pub(super) fn checksum(value: &serde_json::Value) -> String {
+    let mut value = value.clone();
+    value.sort_all_objects();
+    hex(&Sha256::digest(value.to_string()))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Counts and hashes what passes through.
+pub(super) struct Hashed<T> {
+    inner: T,
+    name: String,
+    bytes: u64,
+    digest: Sha256,
+}
+
+impl<T> Hashed<T> {
+    fn new(inner: T, name: String) -> Hashed<T> {
+        Hashed { inner, name, bytes: 0, digest: Sha256::new() }
+    }
+
+    fn add(&mut self, bytes: &[u8]) -> usize {
+        self.digest.update(bytes);
+        self.bytes += bytes.len() as u64;
+        bytes.len()
+    }
+
+    fn seal(&self) -> FileSeal {
+        FileSeal {
+            name: self.name.clone(),
+            bytes: self.bytes,
+            sha256: hex(&self.digest.clone().finalize()),
+        }
+    }
+}
+
+impl<T: Read> Read for Hashed<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        crate::stop::check().map_err(io::Error::other)?;
+        let count = self.inner.read(buffer)?;
+        Ok(self.add(&buffer[..count]))
+    }
+}
+
+impl<T: Write> Write for Hashed<T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.inner.write(bytes)?;
+        Ok(self.add(&bytes[..count]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A file that is being written. If it is dropped, the store does not get it.
+pub(super) enum FileWriter {
+    Plain(Box<Hashed<Box<dyn Upload>>>),
+    Encrypted(Box<StreamWriter<Hashed<Box<dyn Upload>>>>),
+}
+
+impl FileWriter {
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            FileWriter::Plain(file) => file.write_all(bytes),
+            FileWriter::Encrypted(file) => file.write_all(bytes),
+        }
+    }
+
+    pub(super) fn finish(self) -> anyhow::Result<FileSeal> {
+        let file = match self {
+            FileWriter::Plain(file) => *file,
+            FileWriter::Encrypted(file) => file.finish()?,
+        };
+        let seal = file.seal();
+        file.inner.finish().with_context(|| format!("cannot write {}", seal.name))?;
+        Ok(seal)
+    }
+}

@@ -1,0 +1,166 @@
+//! What a store holds, by its listing.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use jiff::Timestamp;
+
+use super::archive::{Archive, FileSeal};
+use super::encryption::SUFFIX;
+use super::manifest::{HEAD, Increment, MANIFEST, Manifest, increment_name};
+use super::state::Kind;
+use super::store::{Kept, Store, UNFINISHED};
+
+/// The files of a folder, by their names in it.
+#[derive(Debug, Default)]
+pub(super) struct Listing(pub(super) BTreeMap<String, Kept>);
+
+/// Lists the folders at the top of a store, or only this one.
+pub(super) fn list(
+    store: &dyn Store,
+    name: Option<&str>,
+) -> anyhow::Result<BTreeMap<String, Listing>> {
+    let mut folders: BTreeMap<String, Listing> = BTreeMap::new();
+    for file in store.list(&name.map(|name| format!("{name}/")).unwrap_or_default())? {
+        let at = name.map_or_else(|| file.name.find('/'), |name| Some(name.len()));
+        if let Some((folder, rest)) =
+            at.and_then(|at| Some((file.name.get(..at)?, file.name.get(at + 1..)?)))
+        {
+            folders.entry(folder.to_owned()).or_default().0.insert(rest.to_owned(), file.clone());
+        }
+    }
+    Ok(folders)
+}
+
+/// The number of the increment that a file belongs to.
+pub(super) fn number_of(file: &str) -> Option<u32> {
+    let digits = file.split(['-', '.']).next()?;
+    digits.parse().ok().filter(|number| format!("{number:06}") == digits)
+}
+
+/// Whether a backup writes files of this name.
+pub(super) fn is_backup_file(file: &str) -> bool {
+    let file = file.strip_suffix(UNFINISHED).unwrap_or(file);
+    if [MANIFEST, HEAD].contains(&file)
+        || number_of(file).is_some_and(|number| file == increment_name(number))
+    {
+        return true;
+    }
+    let mut file = file.strip_suffix(SUFFIX).unwrap_or(file);
+    if number_of(file).is_some() {
+        file = file.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
+    }
+    let shard = file.strip_prefix("shard-").and_then(|rest| rest.split_once('.'));
+    matches!(shard, Some((index, "rdb" | "aof")) if index.parse::<u16>().is_ok())
+        || Kind::all().any(|kind| kind.file() == file)
+}
+
+impl Listing {
+    pub(super) fn of(archive: Archive<'_>) -> anyhow::Result<Listing> {
+        Ok(list(archive.store, Some(archive.name))?.remove(archive.name).unwrap_or_default())
+    }
+
+    pub(super) fn has(&self, file: &str) -> bool {
+        self.0.contains_key(file)
+    }
+
+    /// Whether a file is there, with its length.
+    pub(super) fn has_whole(&self, seal: &FileSeal) -> bool {
+        self.0.get(&seal.name).is_some_and(|file| file.bytes == seal.bytes)
+    }
+
+    /// The highest number of an increment; 0 without any.
+    pub(super) fn last_increment(&self) -> u32 {
+        let numbers = self
+            .0
+            .keys()
+            .filter_map(|file| number_of(file).filter(|number| *file == increment_name(*number)));
+        numbers.max().unwrap_or(0)
+    }
+
+    /// The folder's manifest. `None` if it has none, or that of another program.
+    pub(super) fn manifest(&self, archive: Archive<'_>) -> anyhow::Result<Option<Manifest>> {
+        if !self.has(MANIFEST) {
+            return Ok(None);
+        }
+        let has_data = self.0.keys().any(|file| file != MANIFEST && is_backup_file(file));
+        match Manifest::read(archive) {
+            Err(error) if error.is::<super::archive::Damage>() && !has_data => Ok(None),
+            read => read?
+                .with_context(|| {
+                    format!("{} is listed, but cannot be read", archive.path(MANIFEST))
+                })
+                .map(Some),
+        }
+    }
+
+    /// The latest time that the backup holds.
+    pub(super) fn reach(
+        &self,
+        archive: Archive<'_>,
+        manifest: &Manifest,
+    ) -> anyhow::Result<Timestamp> {
+        for number in
+            (1..=self.last_increment()).rev().filter(|number| self.has(&increment_name(*number)))
+        {
+            match archive.read_json::<Increment>(&increment_name(number)) {
+                // The chain reports it.
+                Err(error) if error.is::<super::archive::Damage>() => {}
+                read => {
+                    let (last, _) = read?.with_context(|| {
+                        format!("an increment of {} is listed, but cannot be read", archive.name)
+                    })?;
+                    return Ok(Timestamp::from_second(last.until)?);
+                }
+            }
+        }
+        Ok(manifest.at)
+    }
+}
+
+/// Says that there is no backup, and where there are some if the path was too short or too long.
+pub(super) fn no_backup(store: &dyn Store, place: &str, name: Option<&str>) -> String {
+    let files = store.list("").unwrap_or_default();
+    let nearby = files.iter().find_map(|file| file.name.strip_suffix(MANIFEST));
+    let hint = match nearby.map(|folder| (folder, folder.trim_end_matches('/').rsplit_once('/'))) {
+        Some(("", _)) => {
+            "; it is one backup's folder: name the folder above it, and use --name".to_owned()
+        }
+        Some((_, Some((below, _)))) => {
+            format!("; did you mean {}/{below}?", place.trim_end_matches('/'))
+        }
+        _ => String::new(),
+    };
+    format!(
+        "there is no backup{} in {place}{hint}",
+        name.map(|name| format!(" {name}")).unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_backup_file;
+
+    #[test]
+    fn only_our_names_are_backup_files() {
+        for file in [
+            "shard-12.rdb",
+            "000003-shard-1.aof.age.unfinished",
+            "1000000.json",
+            "000001-2-users.resp",
+        ] {
+            assert!(is_backup_file(file), "{file}");
+        }
+        for file in [
+            "notes.txt",
+            "1.json",
+            "shard-1.rdb.bak",
+            "old/shard-1.rdb",
+            "dump.rdb",
+            "shard-x.rdb",
+            "2026-shard-1.rdb",
+        ] {
+            assert!(!is_backup_file(file), "{file}");
+        }
+    }
+}

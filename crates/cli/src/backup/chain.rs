@@ -1,0 +1,112 @@
+//! The increments of a backup, verified: each names the checksum of the one before and begins where that ends.
+
+use std::thread;
+
+use anyhow::{anyhow, ensure};
+
+use super::archive::{Archive, Damage};
+use super::catalog::Listing;
+use super::manifest::{HEAD, Head, Increment, Manifest, increment_name};
+use crate::stop;
+
+/// Documents that are fetched at the same time. A day has thousands.
+const PARALLEL: u32 = 16;
+
+#[derive(Default)]
+pub(super) struct Chain {
+    pub(super) increments: Vec<Increment>,
+    /// Why the chain ends before the backup does.
+    pub(super) gap: Option<Damage>,
+}
+
+impl Chain {
+    /// Reads the increments, up to the one that reaches `second` if that is given.
+    ///
+    /// # Errors
+    /// When the store fails. That is not a gap.
+    pub(super) fn read(
+        archive: Archive<'_>,
+        manifest: &Manifest,
+        second: Option<i64>,
+    ) -> anyhow::Result<Chain> {
+        let mut chain = Chain::default();
+        if let Err(error) = chain.fill(archive, manifest, second) {
+            chain.gap = Some(error.downcast()?);
+        }
+        Ok(chain)
+    }
+
+    fn fill(
+        &mut self,
+        archive: Archive<'_>,
+        manifest: &Manifest,
+        second: Option<i64>,
+    ) -> anyhow::Result<()> {
+        let missing = |file: &str| Damage(format!("{} is missing", archive.path(file)));
+        let head = match manifest.is_followed {
+            true => archive
+                .read_json::<Head>(HEAD)
+                .and_then(|head| Ok(head.ok_or_else(|| missing(HEAD))?.0)),
+            false => Ok(Head::default()),
+        };
+        let known = head.as_ref().cloned().unwrap_or_default();
+        let count = Listing::of(archive)?.last_increment().max(known.number);
+        let mut previous = manifest.checksum.clone();
+        let mut ends: Vec<u64> = manifest.shards.iter().map(|shard| shard.offset).collect();
+        let batches = (1..=count).step_by(PARALLEL as usize);
+        let documents = batches.flat_map(|first| {
+            fetch(archive, first..=count.min(first.saturating_add(PARALLEL - 1)))
+        });
+        for (number, document) in (1..).zip(documents) {
+            stop::check()?;
+            let file = increment_name(number);
+            let damaged = |why: &str| Damage(format!("{} is damaged: {why}", archive.path(&file)));
+            let (increment, checksum) = document?.ok_or_else(|| missing(&file))?;
+            increment.check(&ends).map_err(|error| damaged(&error.to_string()))?;
+            if manifest.format > 1 && increment.previous != previous {
+                // Either of the two may be the wrong one.
+                self.increments.pop();
+                return Err(damaged("it does not continue the document before it").into());
+            }
+            ensure!(
+                number != known.number || checksum == known.checksum,
+                damaged("head.json has another checksum")
+            );
+            if self.increments.last().zip(second).is_some_and(|(last, second)| last.until >= second)
+            {
+                return Ok(());
+            }
+            (previous, ends) = (checksum, increment.shards.iter().map(|shard| shard.to).collect());
+            self.increments.push(increment);
+        }
+        head.map(drop)
+    }
+
+    /// Ends the chain before the first increment with a damaged file.
+    pub(super) fn end_at_damage(&mut self, archive: Archive<'_>) -> anyhow::Result<()> {
+        let verify =
+            |increment: &Increment| increment.files().try_for_each(|file| archive.verify(file));
+        let first =
+            self.increments.iter().enumerate().find_map(|(at, one)| Some((at, verify(one).err()?)));
+        if let Some((at, error)) = first {
+            self.gap = Some(error.downcast()?);
+            self.increments.truncate(at);
+        }
+        Ok(())
+    }
+}
+
+fn fetch(
+    archive: Archive<'_>,
+    numbers: impl Iterator<Item = u32>,
+) -> Vec<anyhow::Result<Option<(Increment, String)>>> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = numbers
+            .map(|number| scope.spawn(move || archive.read_json(&increment_name(number))))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().map_err(|_| anyhow!("a reader panicked"))?)
+            .collect()
+    })
+}

@@ -1,0 +1,130 @@
+//! Once a second: has the masters mark the time, checks that every shard with data is followed, and looks for
+//! changes of what the logs do not carry.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, ensure};
+
+use super::{Queue, histories};
+use crate::access::{Access, Topology};
+use crate::backup::cut::Cut;
+use crate::backup::pool::Pool;
+use crate::backup::state::State;
+use crate::client::{Client, ClientError};
+
+/// Masters go on marking for a minute. After this long without a request, a second may lack its mark.
+const MARKS_TIMEOUT: Duration = Duration::from_secs(50);
+/// State is read this long before a second begins, so that a restore to that second has it.
+const STATE_LEAD_MS: i64 = 100;
+
+/// Has a master mark the seconds in its log. Returns its current second.
+pub(in crate::backup) fn request_marks(client: &mut Client) -> Result<i64, ClientError> {
+    Ok(client.call(&["SLOTWARD", "TIMES", "60"])?.as_integer().unwrap_or_default())
+}
+
+/// The chain cannot cover the cluster any more.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Outgrown(String);
+
+pub(in crate::backup) struct Monitor<'a> {
+    pool: Pool<'a>,
+    state: State,
+    /// The replication ids of the followed shards.
+    histories: BTreeSet<String>,
+    slots: Vec<Vec<(u16, u16)>>,
+}
+
+impl<'a> Monitor<'a> {
+    pub(in crate::backup) fn new(access: &'a Access, cut: &Cut, state: State) -> Monitor<'a> {
+        let histories = cut.points.iter().map(|point| point.history.to_string()).collect();
+        let slots = cut.claims.iter().map(|claim| claim.owned.ranges().to_vec()).collect();
+        Monitor { pool: Pool::new(access), state, histories, slots }
+    }
+
+    pub(in crate::backup) fn run(mut self, queue: &Queue, given_up: &AtomicBool) {
+        let mut succeeded = Instant::now();
+        let wait_until = |ms: i64| {
+            thread::sleep(Duration::from_millis((ms - queue.now_ms()).clamp(0, 1000) as u64))
+        };
+        while !given_up.load(Ordering::Relaxed) {
+            let second_ms = (queue.now_ms() / 1000 + 1) * 1000;
+            wait_until(second_ms - STATE_LEAD_MS);
+            let polled = self.poll_state(queue);
+            wait_until(second_ms + 5);
+            let outcome = self.verify(queue).and_then(|second| polled.map(|()| second));
+            let is_late = succeeded.elapsed() > MARKS_TIMEOUT;
+            let error = match outcome {
+                Ok(_) if is_late => anyhow!("the masters may not have marked every second"),
+                Ok(second) => {
+                    (queue.state.lock().verified, succeeded) = (second, Instant::now());
+                    if second > queue.last() { return } else { continue }
+                }
+                Err(error) if is_late || error.is::<Outgrown>() || queue.is_ending() => error,
+                Err(_) => continue,
+            };
+            let verified = queue.state.lock().verified;
+            return queue.end_at(verified, Some(error));
+        }
+    }
+
+    fn poll_state(&mut self, queue: &Queue) -> anyhow::Result<()> {
+        let master = queue.state.lock().topology.shards[0].master.clone();
+        for (kind, known) in &mut self.state {
+            let content = self.pool.with(&master, |client| kind.fetch(client))?;
+            if content != *known {
+                known.clone_from(&content);
+                let mut state = queue.state.lock();
+                state.bytes += content.len();
+                state.changes.push_back((queue.now_ms() / 1000, *kind, content));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a second before which the followed shards held all data.
+    fn verify(&mut self, queue: &Queue) -> anyhow::Result<i64> {
+        let topology = self.pool.topology()?;
+        queue.state.lock().topology = topology.clone();
+        let (mut second, mut failure) = (i64::MAX, Ok(()));
+        for shard in &topology.shards {
+            match self.verify_master(&shard.master, !shard.slots.is_empty()) {
+                Ok(at) => second = second.min(at),
+                Err(error) if error.is::<Outgrown>() => return Err(error),
+                Err(_) if shard.slots.is_empty() => {}
+                Err(error) => failure = Err(error),
+            }
+        }
+        failure?;
+        // A follower that still copies its snapshot has not seen a claim yet, so this is retried.
+        ensure!(
+            self.has_same_slots(&topology) || !queue.state.lock().claiming.contains(&false),
+            "slots have moved, and a shard's log does not report its slots"
+        );
+        Ok(second)
+    }
+
+    fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<i64> {
+        let info =
+            self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;
+        if histories(&info).any(|id| self.histories.contains(id)) {
+            self.histories.extend(histories(&info).take(1).map(str::to_owned));
+            return Ok(self.pool.with(master, request_marks)?);
+        }
+        ensure!(
+            !has_slots && !info.contains(":keys="),
+            Outgrown(format!("{master} is a new master, or has lost its history"))
+        );
+        Ok(i64::MAX)
+    }
+
+    fn has_same_slots(&self, topology: &Topology) -> bool {
+        topology
+            .shards
+            .iter()
+            .all(|shard| shard.slots.is_empty() || self.slots.contains(&shard.slots))
+    }
+}

@@ -1,0 +1,194 @@
+//! Writes increments to the store, and waits out its outages.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use jiff::Timestamp;
+
+use super::{Piece, Queue};
+use crate::backup::archive::Archive;
+use crate::backup::manifest::{
+    Change, FORMAT, HEAD, Head, Increment, MANIFEST, Manifest, increment_name, shard_file,
+};
+use crate::backup::pool::Pool;
+use crate::backup::{losses, report, warn};
+use crate::stop;
+
+const POLL: Duration = Duration::from_millis(20);
+const RETRY: Duration = Duration::from_secs(2);
+/// How long shards may take to reach the chain's last second.
+const END_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to check that the backup is still in the store, and to repeat a warning.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(in crate::backup) struct Uploader<'a> {
+    archive: Archive<'a>,
+    queue: &'a Queue,
+    pool: Pool<'a>,
+    head: Head,
+    /// The second that the store has reached.
+    until: i64,
+    check_at: Instant,
+}
+
+impl<'a> Uploader<'a> {
+    pub(in crate::backup) fn new(
+        archive: Archive<'a>,
+        queue: &'a Queue,
+        pool: Pool<'a>,
+        manifest: &Manifest,
+    ) -> Uploader<'a> {
+        let head = Head { checksum: manifest.checksum.clone(), ..Head::default() };
+        Uploader {
+            archive,
+            queue,
+            pool,
+            head,
+            until: manifest.first_second() - 1,
+            check_at: Instant::now() + CHECK_INTERVAL,
+        }
+    }
+
+    /// Runs until the chain ends. Returns `Ok` if that was asked for and nothing is missing.
+    pub(in crate::backup) fn run(mut self) -> anyhow::Result<()> {
+        let mut progressed = Instant::now();
+        while self.until < self.queue.last() {
+            if !self.queue.is_ending() {
+                progressed = Instant::now();
+            }
+            if stop::is_asked() {
+                self.queue.end_at((self.queue.now_ms() + 500) / 1000 + 1, None);
+            }
+            if let Some((until, pieces)) = self.next() {
+                self.upload(until, pieces)?;
+                progressed = Instant::now();
+            } else {
+                ensure!(
+                    progressed.elapsed() < END_TIMEOUT,
+                    "a shard does not come to an end: the last seconds are missing"
+                );
+                thread::sleep(POLL);
+            }
+        }
+        self.write_head(None);
+        self.queue.state.lock().failure.take().map_or(Ok(()), Err)
+    }
+
+    /// The pieces of the next increment, once all shards have theirs and its end is verified.
+    fn next(&self) -> Option<(i64, Vec<Piece>)> {
+        let mut state = self.queue.state.lock();
+        let until = state
+            .pieces
+            .iter()
+            .try_fold(state.last, |until, pieces| Some(until.min(pieces.front()?.until)))?;
+        if until > state.verified || until <= self.until {
+            return None;
+        }
+        let pieces: Vec<Piece> =
+            state.pieces.iter_mut().filter_map(std::collections::VecDeque::pop_front).collect();
+        state.bytes -= pieces.iter().map(Piece::memory).sum::<usize>();
+        Some((until, pieces))
+    }
+
+    fn upload(&mut self, until: i64, mut pieces: Vec<Piece>) -> anyhow::Result<()> {
+        let (archive, number) = (self.archive, self.head.number + 1);
+        self.retry(|| upload_logs(archive, number, &mut pieces))?;
+        let increment = Increment {
+            format: FORMAT,
+            until,
+            shards: pieces.into_iter().map(|piece| piece.stretch).collect(),
+            functions: None,
+            changes: self.upload_changes(number, until)?,
+            previous: self.head.checksum.clone(),
+        };
+        self.head.checksum =
+            self.retry(|| archive.write_json(&increment_name(number), &increment))?;
+        (self.head.number, self.until) = (number, until);
+        self.write_head(Some(until + self.queue.period));
+        if Instant::now() >= self.check_at {
+            self.check_at = Instant::now() + CHECK_INTERVAL;
+            ensure!(
+                !matches!(archive.store.open(&archive.path(MANIFEST), 0), Ok(None)),
+                "the backup is no longer in the store"
+            );
+        }
+        for line in losses::list(&[increment]) {
+            report(&format!("Backup {}: {line}", archive.name));
+        }
+        self.announce();
+        report(&format!(
+            "Backup {}: can be restored to any second up to {}.",
+            archive.name,
+            Timestamp::from_second(until)?
+        ));
+        Ok(())
+    }
+
+    fn upload_changes(&mut self, number: u32, until: i64) -> anyhow::Result<Vec<Change>> {
+        let (archive, mut changes) = (self.archive, Vec::new());
+        let due: Vec<_> = {
+            let mut state = self.queue.state.lock();
+            let count = state.changes.iter().take_while(|(second, ..)| *second < until).count();
+            state.changes.drain(..count).collect()
+        };
+        for (at, (second, kind, content)) in due.into_iter().enumerate() {
+            let file =
+                self.retry(|| kind.store(archive, &format!("{number:06}-{}-", at + 1), &content))?;
+            self.queue.state.lock().bytes -= content.len();
+            changes.push(Change { second, kind, file });
+        }
+        Ok(changes)
+    }
+
+    /// Tells the nodes, unless another increment waits: a node that is down must not slow the uploads.
+    fn announce(&mut self) {
+        let state = self.queue.state.lock();
+        if state.pieces[0].is_empty() || self.until >= state.last {
+            let topology = state.topology.clone();
+            drop(state);
+            self.pool.announce(&topology, self.until);
+        }
+    }
+
+    /// Some stores forbid overwriting. The chain is valid with an older head.
+    fn write_head(&mut self, next_at: Option<i64>) {
+        self.head.next_at = next_at;
+        let _older = self.archive.write_json(HEAD, &self.head);
+    }
+
+    /// Repeats a write until it succeeds, or until the process is to end.
+    fn retry<T>(&mut self, mut write: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let mut warn_at = Instant::now();
+        loop {
+            let is_last = stop::is_asked();
+            match write() {
+                Err(error) if !is_last => {
+                    self.check_at = Instant::now();
+                    if Instant::now() >= warn_at {
+                        warn(&format!("{error:#}; retrying"));
+                        warn_at = Instant::now() + CHECK_INTERVAL;
+                    }
+                    stop::sleep(RETRY);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// Uploads the logs that are not in the store yet, all at the same time.
+fn upload_logs(archive: Archive<'_>, number: u32, pieces: &mut [Piece]) -> anyhow::Result<()> {
+    let upload = move |index: usize, piece: &mut Piece| {
+        piece.stretch.log =
+            Some(archive.put(&shard_file(Some(number), index, "aof"), &piece.log, false)?);
+        piece.log = Vec::new();
+        anyhow::Ok(())
+    };
+    thread::scope(|scope| {
+        let pending = pieces.iter_mut().enumerate().filter(|(_, piece)| !piece.log.is_empty());
+        let threads: Vec<_> =
+            pending.map(|(index, piece)| scope.spawn(move || upload(index, piece))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("an upload does not panic"))
+    })
+}

@@ -1,0 +1,123 @@
+//! Whose keys count while a slot moves.
+//!
+//! During a move two shards hold a slot's keys, and each is cut by its own clock. A slot comes from the shard that
+//! claims it at its cut, by the newer topology if two do. If none does, it comes from its last owner, at the offset
+//! where that gave it up: nothing is written to a slot between two owners.
+
+use serde::{Deserialize, Serialize};
+use slotward_cluster::SlotRanges;
+use slotward_replication::Unit;
+
+/// A shard's slots from an offset of its log on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) offset: u64,
+    /// The last second that the log has marked before it.
+    pub(super) second: i64,
+    /// The topology's version.
+    pub(super) version: u64,
+    pub(super) owned: SlotRanges,
+    /// Slots that arrive key by key.
+    pub(super) importing: SlotRanges,
+}
+
+impl Claim {
+    /// Reads `PING "slots VERSION;OWNED;IMPORTING"`.
+    pub(super) fn of(unit: &Unit<'_>, second: i64) -> Option<Claim> {
+        let text = str::from_utf8(unit.is_signal.then(|| unit.bytes())?).ok()?;
+        let mut fields = text.lines().last()?.strip_prefix("slots ")?.split(';');
+        let (version, owned, importing) =
+            (fields.next()?.parse().ok()?, ranges(fields.next()?)?, ranges(fields.next()?)?);
+        Some(Claim { offset: unit.end.0, second, version, owned, importing })
+    }
+
+    /// Reads a node's own line of `CLUSTER NODES`.
+    pub(super) fn of_nodes(text: &str) -> Option<Claim> {
+        let line = text
+            .lines()
+            .find(|line| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself")))?;
+        let mut claim = Claim::default();
+        for word in line.split_whitespace().skip(8) {
+            match word.strip_prefix('[').map(|open| open.split_once("-<-")) {
+                None => claim.owned.extend(&ranges(word)?),
+                Some(Some((slot, _))) => claim.importing.extend(&ranges(slot)?),
+                Some(None) => {}
+            }
+        }
+        Some(claim)
+    }
+}
+
+fn ranges(text: &str) -> Option<SlotRanges> {
+    let mut slots = SlotRanges::new();
+    for word in text.split_whitespace() {
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        slots.insert_range(first.parse().ok()?, last.parse().ok()?).ok()?;
+    }
+    Some(slots)
+}
+
+/// Slots that are restored from one shard at one offset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Part {
+    pub(super) shard: usize,
+    /// Where its log ends, if that is before the time of the restore.
+    pub(super) end: Option<u64>,
+    pub(super) owned: SlotRanges,
+    /// Keys of these slots count unless their owner has them, too.
+    pub(super) importing: SlotRanges,
+}
+
+/// Assigns each slot to one part, given each shard's claims up to its cut.
+pub(super) fn parts(claims: &[Vec<Claim>]) -> Vec<Part> {
+    let mut candidates = Vec::new();
+    for (shard, claims) in claims.iter().enumerate() {
+        for (at, claim) in claims.iter().enumerate() {
+            let next = claims.get(at + 1);
+            let importing =
+                if next.is_none() { claim.importing.clone() } else { SlotRanges::new() };
+            let part = Part {
+                shard,
+                end: next.map(|next| next.offset),
+                owned: claim.owned.clone(),
+                importing,
+            };
+            candidates.push(((next.is_none(), claim.version, at), part));
+        }
+    }
+    candidates.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+    let (mut taken, mut parts) = (SlotRanges::new(), Vec::new());
+    for (_, mut part) in candidates {
+        part.owned.remove(&taken);
+        part.importing.remove(&part.owned);
+        taken.extend(&part.owned);
+        if !part.owned.is_empty() || !part.importing.is_empty() {
+            parts.push(part);
+        }
+    }
+    parts.sort_by_key(|part| part.shard);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moving_slot_has_one_source_however_the_clocks_differ() {
+        let claim = |version, owned| Claim {
+            offset: version * 10,
+            version,
+            owned: ranges(owned).unwrap(),
+            ..Claim::default()
+        };
+        let (source, target) = ([claim(1, "0-1"), claim(2, "0")], [claim(1, "2"), claim(2, "1-2")]);
+        for (seen, want) in
+            [((1, 1), (0, None)), ((1, 2), (1, None)), ((2, 2), (1, None)), ((2, 1), (0, Some(20)))]
+        {
+            let parts = parts(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
+            let owners = parts.iter().filter(|part| part.owned.includes(&ranges("1").unwrap()));
+            assert_eq!(owners.map(|part| (part.shard, part.end)).collect::<Vec<_>>(), [want]);
+        }
+    }
+}

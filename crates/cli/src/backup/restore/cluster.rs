@@ -1,0 +1,297 @@
+//! A restore into a running cluster or group.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use slotward_rdb::{Dialect, dump_for};
+use slotward_resp::encode_command;
+use slotward_types::{Slot, slot_of};
+
+use super::{Dataset, Definitions, Options, Scratch};
+use crate::access::{Access, Topology, field};
+use crate::backup::report;
+use crate::backup::state::{Kind, Words, strings};
+use crate::client::{Client, ClientError};
+use crate::{on_disk, stop};
+
+/// A node is sent so much before its replies are awaited.
+const AHEAD_BYTES: usize = 4 << 20;
+const SEND_BYTES: usize = 256 << 10;
+/// A large value may take long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Sentinels may have to elect a leader first.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Cluster<'a> {
+    pub(super) access: &'a Access,
+    pub(super) topology: Topology,
+    pub(super) masters: Vec<Master>,
+    /// The master of each slot.
+    owners: Vec<usize>,
+}
+
+pub(super) struct Master {
+    pub(super) client: Client,
+    pub(super) address: String,
+    pub(super) dialect: Dialect,
+    /// `INFO` before the restore.
+    pub(super) info: String,
+    /// The database that the connection is in.
+    db: u16,
+    outgoing: Vec<u8>,
+    /// Sizes of the commands whose replies have not come.
+    unanswered: VecDeque<usize>,
+    bytes_unanswered: usize,
+}
+
+impl<'a> Cluster<'a> {
+    pub(super) fn connect(access: &'a Access, may_hold_keys: bool) -> anyhow::Result<Cluster<'a>> {
+        let topology = access.topology()?;
+        let (mut masters, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
+        for (index, shard) in topology.shards.iter().enumerate() {
+            for (first, last) in &shard.slots {
+                owners[usize::from(*first)..=usize::from(*last)].fill(index);
+            }
+            let master = Master::connect(access, &shard.master)?;
+            ensure!(
+                may_hold_keys || !master.holds_keys(),
+                "{} holds keys: --replace drops them",
+                shard.master
+            );
+            masters.push(master);
+        }
+        Ok(Cluster { access, topology, masters, owners })
+    }
+
+    pub(super) fn owner(&self, key: &[u8]) -> usize {
+        self.owners[usize::from(slot_of(key).get())]
+    }
+
+    /// Writes everything, and waits until it is on disk. Returns the result's text.
+    pub(super) fn fill(
+        &mut self,
+        dataset: &Dataset,
+        definitions: &mut Definitions,
+        scratch: &mut Scratch,
+        options: &Options,
+    ) -> anyhow::Result<String> {
+        scratch.keep();
+        // What may still be refused comes before the keys are dropped.
+        self.set_settings(&definitions.settings).context("the settings cannot be restored")?;
+        self.set_users(&definitions.users).context("the users cannot be restored")?;
+        for Master { client, .. } in
+            self.masters.iter_mut().filter(|_| !definitions.function_dump.is_empty())
+        {
+            // A full node refuses them, and gets them after the flush.
+            set_functions(client, definitions).or_else(|error| {
+                if error.to_string().contains("OOM") { Ok(()) } else { Err(error) }
+            })?;
+        }
+        if !scratch.has_begun() {
+            for master in self.masters.iter_mut().filter(|master| master.holds_keys()) {
+                master.client.call(&["FLUSHALL", "SYNC"])?;
+            }
+        }
+        let replaces = options.replace || scratch.has_begun();
+        scratch.begin()?;
+        for master in &mut self.masters {
+            master.info = master.client.text(&["INFO", "stats"])?;
+            if !definitions.function_dump.is_empty() {
+                set_functions(&mut master.client, definitions)
+                    .context("the functions cannot be restored")?;
+            }
+        }
+        // Before the keys, for indexes with SKIPINITIALSCAN.
+        if !options.skip_indexes {
+            set_indexes(&mut self.masters[0].client, definitions, replaces)
+                .context("the indexes cannot be restored")?;
+        }
+        let keys = dataset.scan("restoring", |db, entry| {
+            let owner = self.owner(&entry.key);
+            let master = &mut self.masters[owner];
+            if std::mem::replace(&mut master.db, db) != db {
+                master.add(&[b"SELECT", db.to_string().as_bytes()])?;
+            }
+            let (ends, value) = (
+                entry.expires_at.map_or(0, |at| at.0).to_string(),
+                dump_for(master.dialect, &entry.value.as_ref()),
+            );
+            master.add(&[b"RESTORE", &entry.key, ends.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
+        })?;
+        for master in &mut self.masters {
+            let evicted = master.finish()?;
+            let what = format!("{evicted} keys that {} has evicted", master.address);
+            ensure!(
+                evicted == 0 || options.allow_eviction,
+                "it lacks {what}: raise maxmemory, or use --allow-eviction"
+            );
+            definitions.omitted.extend((evicted > 0).then_some(what));
+        }
+        report("All keys were sent. Waiting until they are on disk.");
+        let written = on_disk::write(self.access, &self.topology.shards)?;
+        ensure!(
+            self.access.topology()?.owners().eq(self.topology.owners()),
+            "slots have changed their master meanwhile"
+        );
+        Ok(format!("{keys} keys were restored. {written}"))
+    }
+
+    fn set_settings(&mut self, settings: &[Words]) -> anyhow::Result<()> {
+        let with = |head: &str| -> Words {
+            let pairs = settings.iter().flat_map(|words| words[2..].to_vec());
+            head.split(' ').map(Vec::from).chain(pairs).collect()
+        };
+        if settings.is_empty() {
+            return Ok(());
+        }
+        match agreed(&mut self.masters[0].client, &with("SLOTWARD SETTINGS SET")) {
+            Err(ClientError::Refused(_, text))
+                if text.contains("has no sentinels") || text.contains("unknown command") =>
+            {
+                for node in self.access.seen_nodes()? {
+                    self.access.connect(&node)?.call_bytes(&with("CONFIG SET"))?;
+                }
+                Ok(())
+            }
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// With sentinels, the first node tells the others.
+    fn set_users(&self, users: &[Words]) -> anyhow::Result<()> {
+        for node in if users.is_empty() { Vec::new() } else { self.access.seen_nodes()? } {
+            let mut client = self.access.connect(&node)?;
+            let present = Kind::Users.commands(&Kind::Users.fetch(&mut client)?)?;
+            users
+                .iter()
+                .filter(|words| !present.contains(words))
+                .try_for_each(|words| agreed(&mut client, words))?;
+        }
+        Ok(())
+    }
+}
+
+/// Runs a command that the sentinels may have to agree to.
+fn agreed(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
+    let deadline = Instant::now() + QUORUM_TIMEOUT;
+    let may_pass = |text: &str| {
+        ["NOQUORUM", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code))
+    };
+    loop {
+        match client.call_bytes(words) {
+            Err(ClientError::Refused(_, text))
+                if may_pass(&text) && Instant::now() < deadline && !stop::is_asked() =>
+            {
+                stop::sleep(Duration::from_millis(200));
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+/// Whether a node's functions are those of the backup.
+pub(super) fn has_functions(
+    client: &mut Client,
+    definitions: &Definitions,
+) -> Result<bool, ClientError> {
+    let present = slotward_rdb::restore_functions(
+        &Kind::Functions.fetch(client)?,
+        slotward_rdb::ReadLimits::default(),
+    );
+    Ok(present.is_ok_and(|present| present == definitions.libraries))
+}
+
+fn set_functions(client: &mut Client, definitions: &Definitions) -> Result<(), ClientError> {
+    if has_functions(client, definitions)? {
+        return Ok(());
+    }
+    agreed(client, &[&b"FUNCTION"[..], b"RESTORE", &definitions.function_dump, b"FLUSH"])
+}
+
+fn set_indexes(
+    client: &mut Client,
+    definitions: &mut Definitions,
+    replaces: bool,
+) -> anyhow::Result<()> {
+    let mut present = match client.call(&["FT._LIST"]) {
+        Err(ClientError::Refused(..)) if definitions.indexes.is_empty() => return Ok(()),
+        reply => strings(&reply?),
+    };
+    if replaces {
+        present.drain(..).try_for_each(|name| agreed(client, &[&b"FT.DROPINDEX"[..], &name]))?;
+        // Other servers cannot list their dictionaries.
+        let left = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
+        for words in left.iter().filter(|words| words[0] == b"FT.DICTADD") {
+            agreed(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
+        }
+    }
+    for words in definitions
+        .indexes
+        .extract_if(.., |words| words[0] == b"FT.CREATE" && present.contains(&words[1]))
+    {
+        definitions.omitted.push(format!(
+            "the schema of index {} (the target has one; --replace drops it)",
+            words[1].escape_ascii()
+        ));
+    }
+    Ok(definitions.indexes.iter().try_for_each(|words| agreed(client, words))?)
+}
+
+impl Master {
+    fn connect(access: &Access, address: &str) -> anyhow::Result<Master> {
+        let mut client = access.connect_for(address, REPLY_TIMEOUT)?;
+        let info = client.text(&["INFO"])?;
+        let is_valkey =
+            field(&info, "valkey_version").is_some() && field(&info, "slotward_version").is_none();
+        let dialect = if is_valkey { Dialect::Valkey } else { Dialect::Redis };
+        let (address, outgoing, unanswered) = (address.to_owned(), Vec::new(), VecDeque::new());
+        Ok(Master {
+            client,
+            address,
+            dialect,
+            info,
+            db: 0,
+            outgoing,
+            unanswered,
+            bytes_unanswered: 0,
+        })
+    }
+
+    pub(super) fn holds_keys(&self) -> bool {
+        self.info.lines().any(|line| line.starts_with("db") && line.contains(":keys="))
+    }
+
+    /// A number in `info`; 0 if it is missing.
+    pub(super) fn number(&self, name: &str) -> u64 {
+        field(&self.info, name).and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
+    fn add(&mut self, words: &[&[u8]]) -> anyhow::Result<()> {
+        let before = self.outgoing.len();
+        encode_command(&mut self.outgoing, words.iter().copied());
+        let bytes = self.outgoing.len() - before;
+        self.unanswered.push_back(bytes);
+        self.bytes_unanswered += bytes;
+        if self.outgoing.len() >= SEND_BYTES { self.flush(AHEAD_BYTES) } else { Ok(()) }
+    }
+
+    /// Sends what waits, and reads replies until no more than so many bytes are unanswered.
+    fn flush(&mut self, bytes_left: usize) -> anyhow::Result<()> {
+        self.client.send(&self.outgoing)?;
+        self.outgoing.clear();
+        while self.bytes_unanswered > bytes_left {
+            self.client.receive().context("a key cannot be restored")?;
+            self.bytes_unanswered -= self.unanswered.pop_front().unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Waits for all replies. Returns how many keys were evicted meanwhile.
+    fn finish(&mut self) -> anyhow::Result<u64> {
+        self.flush(0)?;
+        let before = self.number("evicted_keys");
+        self.info = self.client.text(&["INFO", "stats"])?;
+        Ok(self.number("evicted_keys").saturating_sub(before))
+    }
+}

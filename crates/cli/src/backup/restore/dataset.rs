@@ -1,0 +1,201 @@
+//! The keys at the time of the restore, as local snapshots.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use slotward_keyspace::EncodingLimits;
+use slotward_rdb::{Entry, Event, ModuleData, ReadLimits, Reader};
+use slotward_replication::StreamParser;
+use slotward_resp::encode_command;
+use slotward_types::{ReplOffset, slot_of};
+
+use super::engine::Engine;
+use super::plan::{Extent, Plan};
+use super::scratch::Scratch;
+use crate::backup::archive::Damage;
+use crate::backup::ownership::Part;
+use crate::backup::{STREAM_LIMITS, progress_bar};
+use crate::stop;
+
+const BUFFER_BYTES: usize = 1 << 20;
+const BASE: &str = "appendonly.aof.1.base.rdb";
+const INCREMENT: &str = "appendonly.aof.1.incr.aof";
+
+pub(in crate::backup) struct Dataset(Vec<(Part, PathBuf)>);
+
+impl Dataset {
+    /// Fetches and replays all parts.
+    pub(in crate::backup) fn fetch(plan: &Plan<'_>, scratch: &Scratch) -> anyhow::Result<Dataset> {
+        let mut parts = Vec::new();
+        for (number, part) in plan.parts()?.into_iter().enumerate() {
+            let path = scratch.path().join(format!("part-{number}.rdb"));
+            if !scratch.has_kept(&path) {
+                fs::rename(replay(plan, &part, &scratch.work_folder()?)?, &path)?;
+            }
+            parts.push((part, path));
+        }
+        Ok(Dataset(parts))
+    }
+
+    /// The indexes and dictionaries. Every shard has the same.
+    pub(super) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
+        self.0
+            .first()
+            .map_or(Ok(Vec::new()), |(_, path)| read_snapshot(path, "reading", |_, _| Ok(())))
+    }
+
+    /// Calls `visit` once for each key that has not expired, with its database. Returns their number.
+    pub(in crate::backup) fn scan(
+        &self,
+        label: &str,
+        mut visit: impl FnMut(u16, &Entry) -> anyhow::Result<()>,
+    ) -> anyhow::Result<u64> {
+        let (now, mut count) = (jiff::Timestamp::now().as_millisecond(), 0);
+        let mut visit = |db, entry: &Entry| {
+            if entry.expires_at.is_some_and(|at| at.0 <= now) {
+                return Ok(());
+            }
+            count += 1;
+            visit(db, entry)
+        };
+        let importers = || self.0.iter().filter(|(part, _)| !part.importing.is_empty());
+        let mut imported = BTreeSet::new();
+        for (part, path) in importers() {
+            read_snapshot(path, label, |db, entry| {
+                imported.extend(
+                    part.importing.contains(slot_of(&entry.key)).then_some((db, entry.key)),
+                );
+                Ok(())
+            })?;
+        }
+        for (part, path) in &self.0 {
+            read_snapshot(path, &format!("{label} shard {}", part.shard + 1), |db, entry| {
+                if part.owned.contains(slot_of(&entry.key)) {
+                    visit(db, &entry)?;
+                    imported.remove(&(db, entry.key));
+                }
+                Ok(())
+            })?;
+        }
+        let has_imported = !imported.is_empty();
+        for (part, path) in importers().filter(|_| has_imported) {
+            read_snapshot(path, label, |db, entry| {
+                let counts = part.importing.contains(slot_of(&entry.key))
+                    && imported.remove(&(db, entry.key.clone()));
+                if counts { visit(db, &entry) } else { Ok(()) }
+            })?;
+        }
+        Ok(count)
+    }
+}
+
+/// Calls `visit` for each key, and returns the indexes and dictionaries.
+pub(super) fn read_snapshot(
+    path: &Path,
+    label: &str,
+    mut visit: impl FnMut(u16, Entry) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<ModuleData>> {
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let (bar, limits) =
+        (progress_bar(label.to_owned(), file.metadata()?.len()), EncodingLimits::default());
+    let mut reader = Reader::new(bar.wrap_read(file), &limits, ReadLimits::NONE);
+    let (mut db, mut modules) = (0, Vec::new());
+    loop {
+        stop::check()?;
+        // No wildcard: whatever a snapshot can hold is restored, or is refused here.
+        match reader.next_event().context("a data set cannot be restored")? {
+            Event::Select(number) => db = u16::try_from(number)?,
+            Event::Entry(entry) => visit(db, entry)?,
+            Event::ModuleData(data) => modules.push(data),
+            Event::Skipped { module: Some(module), .. } | Event::PassedData(module) => {
+                bail!("data of the module type {module} cannot be restored")
+            }
+            // Functions have their own file. The rest are hints, cached scripts and empty collections.
+            Event::Function(_)
+            | Event::Aux { .. }
+            | Event::Resize { .. }
+            | Event::Skipped { module: None, .. } => {}
+            Event::End => return Ok(modules),
+        }
+    }
+}
+
+/// Makes a part's snapshot in this folder. A backup's files are those of an append-only log, so a node can load them.
+fn replay(plan: &Plan<'_>, part: &Part, folder: &Path) -> anyhow::Result<PathBuf> {
+    let (shard, logs, log_folder) =
+        (&plan.manifest.shards[part.shard], plan.logs(part), folder.join("appendonlydir"));
+    fs::create_dir(&log_folder)?;
+    let bytes = logs.iter().fold(shard.base.bytes, |sum, (log, _)| sum.saturating_add(log.bytes));
+    let bar = progress_bar(format!("fetching shard {}", part.shard + 1), bytes);
+    let create = |name| {
+        File::create(log_folder.join(name))
+            .map(|file| BufWriter::with_capacity(BUFFER_BYTES, ScratchFile(file)))
+    };
+    let mut out = create(BASE)?;
+    plan.archive.read(&shard.base, |source| Ok(io::copy(&mut bar.wrap_read(source), &mut out)?))?;
+    out.flush()?;
+    if logs.is_empty() {
+        return Ok(log_folder.join(BASE));
+    }
+    let (mut out, mut select) = (create(INCREMENT)?, Vec::new());
+    encode_command(
+        &mut select,
+        [&b"SELECT"[..], shard.database.unwrap_or(0).to_string().as_bytes()],
+    );
+    out.write_all(&select)?;
+    for (log, extent) in logs {
+        match plan
+            .archive
+            .read(log, |source| copy_log(&mut bar.wrap_read(source), extent, &mut out))
+        {
+            Err(error) if error.is::<Damage>() && shard.log.as_ref() != Some(log) => {
+                bail!("{error}. --accept-gap restores up to there")
+            }
+            outcome => outcome?,
+        }
+    }
+    out.flush()?;
+    fs::write(
+        log_folder.join("appendonly.aof.manifest"),
+        format!("file {BASE} seq 1 type b\nfile {INCREMENT} seq 1 type i\n"),
+    )?;
+    Engine::start(folder)?.save()
+}
+
+/// Names the scratch folder in its errors, which would otherwise look like the store's.
+struct ScratchFile(File);
+
+impl Write for ScratchFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot write to --scratch: {error}"))
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn copy_log(source: &mut impl Read, extent: Extent, out: &mut impl Write) -> anyhow::Result<()> {
+    let second = match extent {
+        Extent::Bytes(bytes) => return Ok(io::copy(&mut source.take(bytes), out).map(drop)?),
+        Extent::UntilSecond(second) => second,
+    };
+    let (mut parser, mut buffer) =
+        (StreamParser::new(ReplOffset(0), 0, STREAM_LIMITS), vec![0; BUFFER_BYTES]);
+    loop {
+        let read = source.read(&mut buffer)?;
+        ensure!(read > 0, "it does not mark that second");
+        parser.feed(&buffer[..read]);
+        while let Some(unit) = parser.next_unit()? {
+            if unit.second >= Some(second) {
+                return Ok(());
+            }
+            out.write_all(unit.bytes())?;
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The functions, indexes, users and settings that a restore brings back, and what it leaves out.
+
+use anyhow::{Context, bail};
+use slotward_rdb::{ModuleData, ReadLimits, restore_functions};
+
+use super::dataset::{Dataset, read_snapshot};
+use super::engine::Engine;
+use super::plan::Plan;
+use super::scratch::Scratch;
+use crate::backup::state::{Kind, Words};
+
+#[derive(Default)]
+pub(in crate::backup) struct Definitions {
+    /// As `FUNCTION DUMP` returns them, and as texts.
+    pub(super) function_dump: Vec<u8>,
+    pub(super) libraries: Vec<Vec<u8>>,
+    /// As commands, and as a snapshot holds them.
+    pub(super) indexes: Vec<Words>,
+    pub(super) module_data: Vec<ModuleData>,
+    pub(super) users: Vec<Words>,
+    pub(super) settings: Vec<Words>,
+    /// What is not restored, with the reason.
+    pub(super) omitted: Vec<String>,
+    are_indexes_in_snapshot: bool,
+}
+
+impl Definitions {
+    /// Reads each kind for which `omits` has no reason to leave it out.
+    pub(in crate::backup) fn read(
+        plan: &Plan<'_>,
+        omits: impl Fn(Kind) -> Option<&'static str>,
+    ) -> anyhow::Result<Definitions> {
+        let mut all = Definitions::default();
+        for kind in Kind::all() {
+            match (kind, plan.state_file(kind), omits(kind)) {
+                (Kind::Users | Kind::Settings, None, None) => {
+                    bail!("the backup holds no {}", kind.name())
+                }
+                (Kind::Users | Kind::Settings, None, _) => {
+                    all.omitted.push(format!("{} (not in the backup)", kind.name()))
+                }
+                (_, _, Some(why)) => all.omitted.push(format!("{} ({why})", kind.name())),
+                (_, Some(file), None) => plan.archive.read(file, |source| {
+                    let mut content = Vec::new();
+                    source.read_to_end(&mut content)?;
+                    all.add(kind, content)
+                })?,
+                (Kind::Indexes, None, None) => all.are_indexes_in_snapshot = true,
+                (Kind::Functions, None, None) => {}
+            }
+        }
+        if all.are_indexes_in_snapshot && plan.manifest.is_cluster && plan.second.is_some() {
+            all.omitted.push(format!(
+                "changes of indexes after {:.0} (not in the backup)",
+                plan.manifest.at
+            ));
+        }
+        Ok(all)
+    }
+
+    fn add(&mut self, kind: Kind, content: Vec<u8>) -> anyhow::Result<()> {
+        match kind {
+            Kind::Functions => {
+                self.libraries = restore_functions(&content, ReadLimits::default())?;
+                // In a version that every server reads.
+                self.function_dump =
+                    slotward_rdb::dump_functions(self.libraries.iter().map(Vec::as_slice), true);
+            }
+            Kind::Indexes => self.indexes = kind.commands(&content)?,
+            Kind::Users => self.users = kind.commands(&content)?,
+            Kind::Settings => {
+                self.settings = kind.commands(&content)?;
+                self.omitted.push(
+                    "secret settings, and those of single nodes (never in a backup)".to_owned(),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the indexes of the snapshots if they have no file, and has a node accept all definitions.
+    pub(in crate::backup) fn verify(
+        &mut self,
+        dataset: &Dataset,
+        scratch: &Scratch,
+    ) -> anyhow::Result<()> {
+        if self.are_indexes_in_snapshot {
+            for data in dataset.module_data()? {
+                self.indexes.extend(
+                    slotward_server::index_commands(data)
+                        .context("cannot read the indexes (--skip-indexes)")?,
+                );
+            }
+        }
+        if self.indexes.is_empty() && self.libraries.is_empty() && self.users.len() <= 1 {
+            return Ok(());
+        }
+        let mut engine = Engine::start(&scratch.work_folder()?)?;
+        for library in &self.libraries {
+            engine
+                .client
+                .call_bytes(&[&b"FUNCTION"[..], b"LOAD", library])
+                .context("a function library is invalid")?;
+        }
+        for words in &self.indexes {
+            engine
+                .client
+                .call_bytes(words)
+                .with_context(|| format!("index {} is invalid", words[1].escape_ascii()))?;
+        }
+        for mut words in self.users.clone() {
+            // Under another name, so that this connection keeps its rights.
+            let name = std::mem::replace(&mut words[2], b"trial".to_vec());
+            engine
+                .client
+                .call_bytes(&words)
+                .with_context(|| format!("user {} is invalid", name.escape_ascii()))?;
+        }
+        self.module_data = read_snapshot(&engine.save()?, "reading", |_, _| Ok(()))?;
+        Ok(())
+    }
+
+    /// The lines of the result.
+    pub(super) fn summary(&self, is_restored: bool) -> Vec<String> {
+        let count = |name: &[u8]| self.indexes.iter().filter(|words| words[0] == name).count();
+        let counts = [
+            ("function libraries", self.libraries.len()),
+            ("indexes", count(b"FT.CREATE")),
+            ("dictionaries", count(b"FT.DICTADD")),
+            ("users", self.users.len()),
+            ("settings", self.settings.len()),
+        ];
+        let counts = counts.iter().filter(|(_, count)| is_restored && *count > 0);
+        let restored = counts.map(|(name, count)| format!("Restored {name}: {count}."));
+        restored.chain(self.omitted.iter().map(|what| format!("Not restored: {what}."))).collect()
+    }
+}

@@ -1,0 +1,100 @@
+//! A restore into the data folders of nodes that start later.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use slotward_keyspace::{DbIndex, EntryRef};
+use slotward_persist::Replacement;
+use slotward_rdb::{Entry, Form, Preamble, Writer};
+use slotward_system::{Folder, sync_folder};
+use slotward_types::{Slot, UnixMillis, slot_of};
+
+use super::{Dataset, Definitions};
+use crate::cluster::form::share;
+
+/// What a node reads at its start, by default.
+const SNAPSHOT: &str = "dump.rdb";
+const LOG: &str = "appendonlydir";
+const BUFFER_BYTES: usize = 1 << 20;
+
+pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
+    let mut seen = BTreeSet::new();
+    for folder in folders {
+        let name = folder.display();
+        ensure!(folder.is_dir() || !folder.exists(), "{name} is not a folder");
+        ensure!(
+            seen.insert(fs::canonicalize(folder).or_else(|_| std::path::absolute(folder))?),
+            "{name} is named twice"
+        );
+        let holds_data = folder.join(SNAPSHOT).exists() || folder.join(LOG).exists();
+        ensure!(replace || !holds_data, "{name} holds data: --replace drops them");
+    }
+    Ok(())
+}
+
+/// Writes a snapshot to each folder, for equal shares of the slots. Returns the result's text.
+pub(super) fn fill(
+    folders: &[PathBuf],
+    dataset: &Dataset,
+    definitions: &Definitions,
+) -> anyhow::Result<String> {
+    let cannot_write =
+        |index: usize| move || format!("cannot write to {}", folders[index].display());
+    let (mut snapshots, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
+    for (index, folder) in folders.iter().enumerate() {
+        share(index, folders.len()).for_each(|slot| owners[usize::from(slot)] = index);
+        let begin = |()| {
+            Replacement::begin(Arc::new(Folder::new(folder)), &format!("{SNAPSHOT}.unfinished"))
+        };
+        snapshots.push((
+            writer(definitions),
+            fs::create_dir_all(folder).and_then(begin).with_context(cannot_write(index))?,
+        ));
+    }
+    let keys = dataset.scan("restoring", |db, Entry { key, value, expires_at }| {
+        let index = owners[usize::from(slot_of(key).get())];
+        let (writer, file) = &mut snapshots[index];
+        writer
+            .entry(DbIndex(db), &EntryRef { key, value: value.as_ref(), expires_at: *expires_at });
+        if writer.pending_bytes() >= BUFFER_BYTES {
+            file.write_all(&writer.take()).with_context(cannot_write(index))?;
+        }
+        Ok(())
+    })?;
+    // All are on disk before the first replaces anything.
+    for (index, (writer, file)) in snapshots.iter_mut().enumerate() {
+        file.write_all(&writer.finish())
+            .and_then(|()| file.sync())
+            .with_context(cannot_write(index))?;
+    }
+    for (index, (_, file)) in snapshots.into_iter().enumerate() {
+        file.commit(SNAPSHOT).with_context(cannot_write(index))?;
+        // A node would load the log and ignore the snapshot.
+        let log = folders[index].join(LOG);
+        if log.exists() {
+            fs::remove_dir_all(&log)
+                .and_then(|()| sync_folder(&folders[index]))
+                .with_context(cannot_write(index))?;
+        }
+    }
+    Ok(format!(
+        "{keys} keys were restored. They are on disk in the folder{}.",
+        if folders.len() == 1 { "" } else { "s" }
+    ))
+}
+
+fn writer(definitions: &Definitions) -> Writer {
+    let preamble = Preamble {
+        redis_version: slotward_types::REDIS_VERSION.to_owned(),
+        created_at: UnixMillis(jiff::Timestamp::now().as_millisecond()),
+        ..Preamble::default()
+    };
+    let mut writer = Writer::new(&preamble, Form { field_ttls: true, ..Form::default() });
+    definitions.libraries.iter().for_each(|text| writer.function(text));
+    definitions.module_data.iter().for_each(|data| data.copy_to(&mut writer));
+    writer
+}

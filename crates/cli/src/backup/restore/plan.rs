@@ -1,0 +1,182 @@
+//! Which backup is restored, and which of its files that takes.
+
+use anyhow::{Context, bail, ensure};
+use jiff::Timestamp;
+use slotward_cluster::SlotRanges;
+
+use super::Options;
+use crate::backup::archive::{Archive, FileSeal};
+use crate::backup::catalog;
+use crate::backup::chain::Chain;
+use crate::backup::encryption::Keys;
+use crate::backup::manifest::{Increment, MANIFEST, Manifest};
+use crate::backup::ownership::{self, Claim, Part};
+use crate::backup::removal::MARKER;
+use crate::backup::state::Kind;
+use crate::backup::store::Store;
+use crate::backup::warn;
+
+/// The named backup, the one with the latest data, or the last one taken that holds the second.
+pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(String, Manifest)> {
+    const UNKNOWN: &str = "cannot tell which backup is the newest; choose one with --name";
+    let keys = &Keys::default();
+    let none = || catalog::no_backup(store, &options.store, options.name.as_deref());
+    if let Some(name) = &options.name {
+        let name = name.trim_end_matches('/');
+        return Ok((
+            name.to_owned(),
+            Manifest::read(Archive { store, name, keys })?.with_context(none)?,
+        ));
+    }
+    let (mut backups, mut orphans) = (Vec::new(), Vec::new());
+    for (name, listing) in catalog::list(store, None)? {
+        let archive = Archive { store, name: &name, keys };
+        let age = listing.0.values().filter_map(|file| file.age).min();
+        if let Some(manifest) = listing.manifest(archive).context(UNKNOWN)? {
+            backups.push((
+                listing.reach(archive, &manifest).context(UNKNOWN)?,
+                age,
+                name,
+                manifest,
+            ));
+        } else if !listing.has(MARKER)
+            && listing.0.keys().any(|file| file.starts_with(Kind::Functions.file()))
+        {
+            orphans.push((age, name));
+        }
+    }
+    let rank = |reach: Timestamp, manifest: &Manifest| match options.to_time {
+        None => (0, reach),
+        Some(time) if time.as_second() < manifest.first_second() => {
+            (-1 - manifest.first_second(), reach)
+        }
+        Some(time) if time > reach => (0, reach),
+        Some(_) => (1, manifest.at),
+    };
+    let best = backups.into_iter().max_by_key(|(reach, _, _, manifest)| rank(*reach, manifest));
+    let (_, age, name, manifest) = best.with_context(none)?;
+    if let Some((_, orphan)) =
+        orphans.iter().find(|(other, _)| options.to_time.is_none() && *other <= age)
+    {
+        bail!("{UNKNOWN}: {orphan}/{MANIFEST} is missing");
+    }
+    Ok((name, manifest))
+}
+
+pub(in crate::backup) struct Plan<'a> {
+    pub(in crate::backup) archive: Archive<'a>,
+    pub(in crate::backup) manifest: Manifest,
+    pub(in crate::backup) increments: Vec<Increment>,
+    /// The second to whose beginning the logs are replayed; `None` for the moment of the backup.
+    pub(in crate::backup) second: Option<i64>,
+}
+
+/// How much of a log file is replayed.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Extent {
+    Bytes(u64),
+    UntilSecond(i64),
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn read(
+        archive: Archive<'a>,
+        manifest: Manifest,
+        options: &Options,
+    ) -> anyhow::Result<Plan<'a>> {
+        let wanted = options.to_time.map(Timestamp::as_second);
+        let first = Timestamp::from_second(manifest.first_second())?;
+        ensure!(
+            options.to_time.is_none_or(|time| time >= first),
+            "no backup reaches back to that second: the first is {first}"
+        );
+        let mut chain = Chain::read(archive, &manifest, wanted)?;
+        if options.accept_gap {
+            chain.end_at_damage(archive)?;
+        }
+        let second = chain.increments.last().map(|last| last.until);
+        let mut plan = Plan { archive, manifest, increments: chain.increments, second };
+        let ends = format!("the backup {} ends at {}", archive.name, plan.moment()?);
+        match chain.gap {
+            _ if wanted.is_some() && wanted <= second => plan.second = wanted,
+            Some(gap) if options.accept_gap => warn(&format!("{ends}, since {gap}")),
+            Some(gap) => bail!("{ends}, since {gap}. --accept-gap restores up to there"),
+            None => ensure!(wanted.is_none(), ends),
+        }
+        Ok(plan)
+    }
+
+    /// What was answered before this time is restored.
+    pub(in crate::backup) fn moment(&self) -> anyhow::Result<Timestamp> {
+        Ok(self.second.map_or(Ok(self.manifest.at), Timestamp::from_second)?)
+    }
+
+    fn includes(&self, second: i64) -> bool {
+        Some(second) < self.second
+    }
+
+    pub(super) fn parts(&self) -> anyhow::Result<Vec<Part>> {
+        let mut claims = Vec::new();
+        for (index, shard) in self.manifest.shards.iter().enumerate() {
+            let mut owned = SlotRanges::new();
+            shard.slots.iter().try_for_each(|(first, last)| owned.insert_range(*first, *last))?;
+            let later =
+                self.increments.iter().flat_map(|increment| &increment.shards[index].claims);
+            // A log of version 0.2 does not say when an import begins.
+            let is_unknown =
+                self.manifest.is_cluster && self.second.is_some() && later.clone().next().is_none();
+            let importing = if is_unknown { SlotRanges::full() } else { shard.importing.clone() };
+            let later = later.filter(|claim| self.includes(claim.second)).cloned();
+            claims.push(
+                std::iter::once(Claim { owned, importing, ..Claim::default() })
+                    .chain(later)
+                    .collect(),
+            );
+        }
+        Ok(ownership::parts(&claims))
+    }
+
+    /// The logs that follow a part's snapshot, in order.
+    pub(super) fn logs(&self, part: &Part) -> Vec<(&FileSeal, Extent)> {
+        const ALL: Extent = Extent::Bytes(u64::MAX);
+        let mut logs =
+            Vec::from_iter(self.manifest.shards[part.shard].log.iter().map(|log| (log, ALL)));
+        for increment in &self.increments {
+            let stretch = &increment.shards[part.shard];
+            let extent = match (part.end, self.second) {
+                (Some(end), _) => Extent::Bytes(end.saturating_sub(stretch.from)),
+                (None, Some(second)) if second <= increment.until => Extent::UntilSecond(second),
+                _ => ALL,
+            };
+            logs.extend(
+                stretch
+                    .log
+                    .iter()
+                    .filter(|_| self.includes(stretch.second))
+                    .map(|log| (log, extent)),
+            );
+        }
+        logs
+    }
+
+    /// The last file of this kind before the time of the restore.
+    pub(super) fn state_file(&self, kind: Kind) -> Option<&FileSeal> {
+        let is_functions = kind == Kind::Functions;
+        let changed = self.increments.iter().rev().find_map(|increment| {
+            let change = increment
+                .changes
+                .iter()
+                .rfind(|change| change.kind == kind && self.includes(change.second));
+            let of_format_1 = increment
+                .functions
+                .as_ref()
+                .filter(|_| is_functions && self.includes(increment.until - 1));
+            change.map(|change| &change.file).or(of_format_1)
+        });
+        changed.or(self.manifest.state.get(&kind)).or(self
+            .manifest
+            .functions
+            .as_ref()
+            .filter(|_| is_functions))
+    }
+}

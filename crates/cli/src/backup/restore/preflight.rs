@@ -1,0 +1,260 @@
+//! Verifies that a cluster can take a backup: types, databases, sizes, memory and rights. Nothing here changes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use slotward_keyspace::ValueRef;
+use slotward_rdb::{Entry, dump_for};
+use slotward_types::slot_of;
+
+use super::cluster::{Cluster, Master, has_functions};
+use super::{Dataset, Definitions, Options};
+use crate::access::field;
+use crate::backup::state::{Words, strings};
+use crate::client::{Client, ClientError};
+
+/// What a key takes besides its name and content, in Slotward and in other servers.
+const ENTRY_BYTES: (u64, u64) = (16, 40);
+/// Errors that a command gets whatever its arguments are.
+const REFUSALS: [&str; 6] =
+    ["NOPERM", "ERR unknown", "READONLY", "NOREPLICAS", "MISCONF", "CLUSTERDOWN"];
+
+/// A key and its payload.
+type Sample = (Vec<u8>, Vec<u8>);
+
+/// What one master is to get.
+#[derive(Default)]
+struct Share {
+    keys: u64,
+    bytes: u64,
+    databases: BTreeSet<u16>,
+    /// The size and the key of the largest payload.
+    largest: (usize, Vec<u8>),
+    /// For each type and encoding, the key with the smallest payload.
+    samples: BTreeMap<(&'static str, u8), Sample>,
+    /// Compaction rules into another slot.
+    distant_rules: usize,
+}
+
+impl Share {
+    fn add(&mut self, db: u16, entry: &Entry, payload: Vec<u8>) {
+        let value = entry.value.as_ref();
+        self.keys += 1;
+        self.bytes += (entry.key.len() + value.content_bytes()) as u64;
+        self.databases.insert(db);
+        if payload.len() > self.largest.0 {
+            self.largest = (payload.len(), entry.key.clone());
+        }
+        if let ValueRef::Series(series) = value {
+            self.distant_rules += series
+                .rules()
+                .iter()
+                .filter(|rule| slot_of(&rule.dest) != slot_of(&entry.key))
+                .count();
+        }
+        let kind = (value.type_name(), payload[0]);
+        if self.samples.get(&kind).is_none_or(|(_, known)| payload.len() < known.len()) {
+            self.samples.insert(kind, (entry.key.clone(), payload));
+        }
+    }
+}
+
+pub(super) fn check(
+    cluster: &mut Cluster<'_>,
+    dataset: &Dataset,
+    definitions: &mut Definitions,
+    options: &Options,
+) -> anyhow::Result<()> {
+    adapt(cluster, definitions)?;
+    let (mut shares, mut has_all_keys) = (Vec::new(), true);
+    for index in 0..cluster.masters.len() {
+        check_commands(&mut cluster.masters[index], definitions, options)?;
+        let key = unused_key(cluster, index, b"");
+        has_all_keys &= check_key(&mut cluster.masters[index].client, &key).is_ok();
+        shares.push(Share::default());
+    }
+    dataset.scan("verifying", |db, entry| {
+        let index = cluster.owner(&entry.key);
+        let master = &mut cluster.masters[index];
+        shares[index].add(db, entry, dump_for(master.dialect, &entry.value.as_ref()));
+        if has_all_keys { Ok(()) } else { check_key(&mut master.client, &entry.key) }
+    })?;
+    for (index, share) in shares.iter().enumerate() {
+        check_limits(&mut cluster.masters[index], share)?;
+        check_types(cluster, index, share)?;
+        if !options.allow_eviction {
+            check_memory(&cluster.masters[index], share, &definitions.settings)?;
+        }
+    }
+    let rules: usize = shares.iter().map(|share| share.distant_rules).sum();
+    if cluster.topology.is_cluster && rules > 0 {
+        definitions
+            .omitted
+            .push(format!("{rules} compaction rules (a cluster has none between slots)"));
+    }
+    Ok(())
+}
+
+/// Leaves out what would lock the restore or the replicas out, and what a cluster cannot have.
+fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Result<()> {
+    if !definitions.users.is_empty() {
+        let member = strings(&cluster.masters[0].client.call(&["CONFIG", "GET", "masteruser"])?)
+            .pop()
+            .filter(|name| !name.is_empty());
+        let own = cluster.access.identity().0.map(slotward_config::bytes_of);
+        let in_use = [member, own].map(|name| name.unwrap_or_else(|| b"default".to_vec()));
+        for words in definitions.users.extract_if(.., |words| in_use.contains(&words[2])) {
+            definitions.omitted.push(format!(
+                "user {} (the restore or the nodes log in as it)",
+                words[2].escape_ascii()
+            ));
+        }
+    }
+    for words in &mut definitions.indexes {
+        let is_ttl =
+            |pair: &[Vec<u8>]| pair[0] == b"TEMPORARY" && pair[1].iter().all(u8::is_ascii_digit);
+        if words[0] == b"FT.ALIASADD" {
+            words[0] = b"FT.ALIASUPDATE".to_vec();
+        } else if words[0] == b"FT.CREATE"
+            && cluster.topology.is_cluster
+            && let Some(at) = words.windows(2).rposition(is_ttl)
+        {
+            words.drain(at..at + 2);
+            definitions.omitted.push(format!(
+                "TEMPORARY of index {} (a cluster has no such indexes)",
+                words[1].escape_ascii()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the server would refuse this command with any arguments.
+fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
+    match client.call_bytes(words) {
+        Err(ClientError::Refused(_, text))
+            if !REFUSALS.iter().any(|code| text.starts_with(code)) =>
+        {
+            Ok(())
+        }
+        outcome => outcome.map(drop),
+    }
+}
+
+/// Sends each needed command in a form that has no effect.
+fn check_commands(
+    master: &mut Master,
+    definitions: &Definitions,
+    options: &Options,
+) -> anyhow::Result<()> {
+    let (holds_keys, client) = (master.holds_keys(), &mut master.client);
+    let needed = [
+        (holds_keys && options.replace, "FLUSHALL invalid"),
+        (!has_functions(client, definitions)?, "FUNCTION RESTORE invalid"),
+        (!definitions.users.is_empty(), "ACL LIST"),
+    ];
+    for (_, line) in needed.iter().filter(|(is_needed, _)| *is_needed) {
+        probe(client, &Vec::from_iter(line.split(' ')))?;
+    }
+    let has_indexes = options.replace
+        && client.call(&["FT._LIST"]).is_ok_and(|names| !strings(&names).is_empty());
+    if options.skip_indexes || definitions.indexes.is_empty() && !has_indexes {
+        return Ok(());
+    }
+    let kinds: BTreeMap<_, _> =
+        definitions.indexes.iter().map(|words| (&words[0], words)).collect();
+    let mut queue = || {
+        client.call(&["FT._LIST"])?;
+        client.call(&["MULTI"])?;
+        if options.replace {
+            probe(client, &["FT.DROPINDEX", "any"])?;
+            probe(client, &["FT.DICTDEL", "any", "any"])?;
+        }
+        kinds.values().try_for_each(|words| probe(client, words))?;
+        client.call(&["DISCARD"]).map(drop)
+    };
+    queue().context("the target cannot take the search indexes (--skip-indexes leaves them out)")
+}
+
+fn check_key(client: &mut Client, key: &[u8]) -> anyhow::Result<()> {
+    probe(client, &[&b"RESTORE"[..], key, b"0", b"invalid"])
+        .with_context(|| format!("cannot restore the key {}", key.escape_ascii()))
+}
+
+/// A name that this master serves. `prefix` is empty, or a key of its own.
+fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
+    let mut names = (0..u32::MAX)
+        .map(|number| [prefix, format!("\0restore probe {number}").as_bytes()].concat());
+    names.find(|name| cluster.owner(name) == index).unwrap_or_default()
+}
+
+/// A server parses a value that has expired, and does not store it.
+fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow::Result<()> {
+    for ((name, _), (key, payload)) in &share.samples {
+        let unused = unused_key(cluster, index, key);
+        let master = &mut cluster.masters[index];
+        let is_ours = field(&master.info, "slotward_version").is_some();
+        match master.client.call_bytes(&[&b"RESTORE"[..], &unused, b"1", payload, b"ABSTTL"]) {
+            Err(ClientError::Refused(_, text))
+                if is_ours && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
+            outcome => drop(outcome.with_context(|| {
+                format!("the target cannot take the key {} of type {name}", key.escape_ascii())
+            })?),
+        }
+    }
+    Ok(())
+}
+
+fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
+    if share.databases.iter().any(|db| *db != 0) {
+        for db in share.databases.iter().chain([&0]) {
+            master
+                .client
+                .call(&["SELECT", &db.to_string()])
+                .with_context(|| format!("the backup has keys in database {db}"))?;
+        }
+    }
+    for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+        let value = master
+            .client
+            .call(&["CONFIG", "GET", name])
+            .ok()
+            .and_then(|reply| strings(&reply).pop());
+        let (bytes, key) = &share.largest;
+        if value.and_then(|value| number(&value)).is_some_and(|limit| *bytes as u64 > limit) {
+            bail!(
+                "the key {} has {bytes} bytes: raise {name} on {}",
+                key.escape_ascii(),
+                master.address
+            );
+        }
+    }
+    Ok(())
+}
+
+fn number(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn check_memory(master: &Master, share: &Share, settings: &[Words]) -> anyhow::Result<()> {
+    let restored =
+        settings.iter().find(|words| words[2] == b"maxmemory").and_then(|words| number(&words[3]));
+    let (name, limit) = match restored.unwrap_or_else(|| master.number("maxmemory")) {
+        0 => ("memory", master.number("total_system_memory")),
+        limit => ("maxmemory", limit),
+    };
+    let entry = if field(&master.info, "slotward_version").is_some() {
+        ENTRY_BYTES.0
+    } else {
+        ENTRY_BYTES.1
+    };
+    let needed = master.number("used_memory_startup") + share.bytes + share.keys * entry;
+    ensure!(
+        limit == 0 || needed <= limit,
+        "{} needs about {} MB for its keys, and has {} MB of {name} (--allow-eviction tries anyway)",
+        master.address,
+        needed.div_ceil(1_000_000),
+        limit / 1_000_000
+    );
+    Ok(())
+}

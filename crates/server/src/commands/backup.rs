@@ -1,0 +1,80 @@
+//! What `slotward backup` asks of a node, beyond replication.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use slotward_commands::CmdError;
+use slotward_config::{bytes_of, is_secret};
+use slotward_types::Millis;
+
+use super::settings::shared;
+use crate::execution::call::{CommandResult, NodeCall};
+use crate::node::Node;
+use crate::platform::clock;
+
+/// Answers with the time that was told, at least.
+pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
+    let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    let node = call.node;
+    let word = node.role.load();
+    if !word.is_master() || !node.role.holds_lease(word) || !node.replication.wants_writes() {
+        return Err(CmdError::text("ERR This node appends nothing to its log now"));
+    }
+    let now = clock::unix_now();
+    node.replication.tell_times_for(now, Millis(seconds.min(3600) * 1000));
+    call.reply.integer(now.0 / 1000);
+    Ok(())
+}
+
+/// `SLOTWARD EXPORT INDEXES|SETTINGS`
+pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
+    let commands = if call.is_word(2, "indexes") {
+        call.node.search.stored().commands()
+    } else if call.is_word(2, "settings") {
+        let (_, settings) = shared::known(call.node);
+        let public = settings.iter().filter(|(name, _)| !is_secret(name));
+        public.map(|(name, value)| ["CONFIG", "SET", name, value].map(bytes_of).to_vec()).collect()
+    } else {
+        return Err(CmdError::Syntax);
+    };
+    call.reply.array(commands.len());
+    for words in commands {
+        call.reply.array(words.len());
+        words.iter().for_each(|word| call.reply.bulk(word));
+    }
+    Ok(())
+}
+
+/// `SLOTWARD BACKUP unix-time-seconds`
+pub(super) fn note_time(call: &mut NodeCall<'_>) -> CommandResult {
+    let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    if call.node.backed_up_at.fetch_max(at, Ordering::Relaxed) < at {
+        call.node.spawn_on(0, |worker| async move {
+            let node = Arc::clone(&worker.node);
+            drop(tokio::task::spawn_blocking(move || store_time(&node)));
+        });
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+fn path(node: &Node) -> PathBuf {
+    format!("slotward-last-backup-{}", node.live.load().settings.own_port()).into()
+}
+
+fn store_time(node: &Node) {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _alone = WRITING.lock();
+    let text = format!("{}\n", node.backed_up_at.load(Ordering::Relaxed));
+    if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
+        tracing::debug!(%error, "cannot store the time of the last backup");
+    }
+}
+
+/// Reads the time of the last backup that an earlier run has stored.
+pub(crate) fn load_time(node: &Node) {
+    let text = std::fs::read_to_string(path(node)).unwrap_or_default();
+    node.backed_up_at.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
+}
