@@ -131,7 +131,7 @@ def test_the_owners_values_count_inside_a_move(start_node, tmp_path):
     assert target.call("MGET", "{b}both", "{b}moved") == ["owner", "owner"]
 
 
-def test_following_outlasts_a_new_shard(start_node, tmp_path):
+def test_following_outlasts_a_new_shard_and_its_first_node(start_node, tmp_path):
     source, new, target = Masters(start_node, 2), start_node("--cluster-enabled", "yes"), start_node()
     with Following(tmp_path, source[0]) as following:
         following.catch_up()
@@ -139,6 +139,8 @@ def test_following_outlasts_a_new_shard(start_node, tmp_path):
         slotward("cluster", "rebalance", *source.where)
         source.client().mset_nonatomic({n: n for n in range(50)})
         assert new.call("DBSIZE")
+        following.catch_up()
+        slotward("cluster", "remove", source[0].address, "--cluster", source[1].address)
         following.catch_up()
     assert "50 keys" in slotward("restore", tmp_path, "--cluster", target.address)
 

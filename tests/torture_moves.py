@@ -140,13 +140,17 @@ class Moves(World):
 
     def all_parcels(self):
         """What there is, read while no move ended, and how the moves were then."""
-        while True:
+        deadline = time.monotonic() + SETTLED_S
+        while time.monotonic() < deadline:
             states, names = self.states(), self.names()
             parcels = [parcel for master in self.masters for parcel in self.parcels(self.operator(master))]
             # A slot changes its owner a moment before its move is reported as ended.
             is_complete = {name for name, *_ in parcels} >= self.names() and names == self.names()
             if self.states() == states and is_complete and self.owners_agree():
                 return states, parcels
+        unread = sorted(names - {name for name, *_ in parcels})[:5]
+        views = [text(self.operator(master), "CLUSTER", "NODES") for master in self.masters]
+        raise Difference(f"the paused masters do not settle; listed but unreadable: {unread}\n" + "\n".join(views))
 
     def names(self):
         return {name for master in self.masters for name in keys(self.operator(master))}

@@ -56,6 +56,9 @@ pub(crate) struct Access {
     /// All nodes that were there when it was last looked: those that were told may be gone later.
     #[arg(skip)]
     known: Arc<Mutex<Vec<String>>>,
+    /// The nodes with slots at the last [`Access::set_members`].
+    #[arg(skip)]
+    members: Arc<Mutex<Vec<String>>>,
 }
 
 /// The nodes that hold the same slots.
@@ -79,6 +82,18 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
+    /// Fails unless every slot has a master.
+    pub(crate) fn check_whole(&self) -> anyhow::Result<()> {
+        let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
+        let owned: usize = self.shards.iter().flat_map(|shard| &shard.slots).map(count).sum();
+        ensure!(
+            owned == usize::from(Slot::COUNT),
+            "{owned} of {} slots have a master: the cluster is not whole",
+            Slot::COUNT
+        );
+        Ok(())
+    }
+
     /// Which slots each master has.
     pub(crate) fn owners(&self) -> impl Iterator<Item = (&[(u16, u16)], &str)> {
         self.shards.iter().map(|shard| (&shard.slots[..], &shard.master[..]))
@@ -135,7 +150,7 @@ impl Access {
 
     /// The same cluster, reached through these nodes.
     pub(crate) fn through(&self, nodes: Vec<String>) -> Access {
-        Access { cluster: nodes, known: Arc::default(), ..self.clone() }
+        Access { cluster: nodes, known: Arc::default(), members: Arc::default(), ..self.clone() }
     }
 
     /// The same cluster with another password, if one is given.
@@ -221,6 +236,21 @@ impl Access {
         bail!("no node of the cluster answers: {}", failures.join("; "))
     }
 
+    /// Has [`Access::candidates`] begin with these nodes: a named one may leave the cluster.
+    pub(crate) fn set_members(&self, members: Vec<String>) {
+        *self.members.lock() = members;
+    }
+
+    /// The nodes to ask for the topology, in order.
+    pub(crate) fn candidates(&self) -> Vec<String> {
+        let members = self.members.lock();
+        members
+            .iter()
+            .chain(self.cluster.iter().filter(|node| !members.contains(node)))
+            .cloned()
+            .collect()
+    }
+
     /// The nodes of a cluster, as the first that answers tells them.
     pub(crate) fn nodes(&self) -> anyhow::Result<Vec<NodeLine>> {
         let (mut client, address) = self.any()?;
@@ -244,13 +274,7 @@ impl Access {
     /// Who holds what now. Every slot has a master.
     pub(crate) fn topology(&self) -> anyhow::Result<Topology> {
         let found = self.seen_topology()?;
-        let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
-        let owned: usize = found.shards.iter().flat_map(|shard| &shard.slots).map(count).sum();
-        ensure!(
-            owned == usize::from(Slot::COUNT),
-            "{owned} of {} slots have a master: the cluster is not whole",
-            Slot::COUNT
-        );
+        found.check_whole()?;
         Ok(found)
     }
 

@@ -24,6 +24,14 @@ pub(crate) fn listen() -> anyhow::Result<()> {
         runtime.block_on(async {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
             STOPPED.store(true, Ordering::Relaxed);
+            // A second Ctrl-C ends a process that hangs. Wrappers may deliver the first one twice.
+            let first = Instant::now();
+            while interrupt.recv().await.is_some() {
+                if first.elapsed() > Duration::from_secs(1) {
+                    #[allow(clippy::exit, reason = "other threads may be blocked")]
+                    std::process::exit(130);
+                }
+            }
         });
     });
     Ok(())

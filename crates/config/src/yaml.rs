@@ -323,7 +323,7 @@ mod tests {
             ("not closed", "a: {", "did not find"),
             ("twice", "a: 1\nb: 2\na: 3", "line 3: 'a' stands there twice"),
             ("two documents", "a: 1\n---\nb: 1", "line 2"),
-            ("an encrypted value", "a: !vault x", "!vault"),
+            ("an encrypted value", "a: !vault x", "a value with a tag"),
             ("copied from a page", "a:\u{a0}b\nc: d", "line 1: there is a no-break space"),
             ("part of itself", "a: &a [*a]", "line 1"),
         ] {

@@ -79,10 +79,12 @@ impl Keep {
             match listing.manifest(archive) {
                 Ok(None) => {}
                 Ok(Some(manifest)) if manifest.files().all(|file| listing.has_whole(file)) => {
-                    taken.push((manifest.at, name.clone()));
-                    if is_being_followed(archive, listing, now)?
-                        || self.covers(listing.reach(archive, &manifest)?, now)
-                    {
+                    let reach = listing.reach(archive, &manifest)?;
+                    taken.push((
+                        if matches!(self, Keep::Count(_)) { reach } else { manifest.at },
+                        name.clone(),
+                    ));
+                    if is_being_followed(archive, listing, now)? || self.covers(reach, now) {
                         needed.insert(name.clone());
                     }
                 }
@@ -114,9 +116,16 @@ fn is_being_followed(
 ) -> anyhow::Result<bool> {
     /// A process whose next increment is overdue by this much has ended.
     const OVERDUE_S: i64 = 3600;
-    let head = match listing.has(HEAD).then(|| archive.read_json::<Head>(HEAD)).transpose() {
+    if !listing.has(HEAD) {
+        // Version 0.2 writes none.
+        let overdue = Some(Duration::from_secs(OVERDUE_S.unsigned_abs()));
+        return Ok(
+            listing.last_increment() > 0 && listing.0.values().any(|file| file.age < overdue)
+        );
+    }
+    let head = match archive.read_json::<Head>(HEAD) {
         Err(error) if error.is::<Damage>() => return Ok(true),
-        head => head?.flatten(),
+        head => head?,
     };
     Ok(head.and_then(|(head, _)| head.next_at).is_some_and(|at| now.as_second() - OVERDUE_S < at))
 }

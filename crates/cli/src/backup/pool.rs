@@ -37,17 +37,32 @@ impl<'a> Pool<'a> {
         outcome
     }
 
-    /// The topology, with masters that have no slots. After an error another node is asked.
+    /// The topology, with masters that have no slots, from the first node that knows a master for every slot.
     pub(super) fn topology(&mut self) -> anyhow::Result<Topology> {
-        let (mut client, address) = match self.clients.pop_first() {
-            Some((address, client)) => (client, address),
-            None => self.access.any()?,
-        };
+        let (mut candidates, mut failures) = (self.access.candidates(), Vec::new());
+        ensure!(!candidates.is_empty(), "which cluster? --cluster HOST:PORT names a node of it");
+        candidates.sort_by_key(|address| !self.clients.contains_key(address));
+        for address in candidates {
+            match self.topology_at(address) {
+                Ok(topology) => return Ok(topology),
+                Err(error) => failures.push(error.to_string()),
+            }
+        }
+        failures.dedup();
+        anyhow::bail!("cannot read the topology: {}", failures.join("; "))
+    }
+
+    fn topology_at(&mut self, address: String) -> anyhow::Result<Topology> {
+        let mut client = self
+            .clients
+            .remove(&address)
+            .map_or_else(|| self.access.connect_for(&address, TIMEOUT), Ok)?;
         let topology = self.access.topology_at(&mut client, address.clone())?;
-        ensure!(
-            topology.shards.first().is_some_and(|shard| !shard.slots.is_empty()),
-            "{address} knows no master with slots"
-        );
+        topology.check_whole()?;
+        let shards = topology.shards.iter().filter(|shard| !shard.slots.is_empty());
+        let members =
+            shards.flat_map(|shard| std::iter::once(&shard.master).chain(&shard.replicas));
+        self.access.set_members(members.cloned().collect());
         self.clients.insert(address, client);
         self.clients.retain(|address, _| nodes(&topology).any(|node| node == address));
         Ok(topology)

@@ -160,13 +160,13 @@ impl<'a> Attempt<'a> {
     }
 
     fn take(&mut self) -> anyhow::Result<()> {
-        let server = self.server_of(&self.access.topology()?.shards[0].master)?;
+        let topology = self.topology(self.options.follow)?;
+        let server = self.server_of(&topology.shards[0].master)?;
         ensure!(
             !self.options.follow || server.starts_with("slotward"),
             "--follow needs nodes of Slotward, which mark the time in their logs. Of these servers a backup of one \
              moment can be taken: leave --follow out"
         );
-        let topology = self.topology(self.options.follow)?;
         removal::reserve(self.archive, &self.options.store)?;
         self.phase = Phase::Copying;
         thread::scope(|scope| {

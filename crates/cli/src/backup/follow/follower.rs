@@ -146,14 +146,17 @@ impl<'a> Follower<'a> {
         for shard in shards {
             match continues(&shard.master) {
                 Ok(true) => {
-                    let replica = Some(access.best_source(&shard))
-                        .filter(|node| continues(node).unwrap_or(false));
-                    return Ok(Some(NodeStream::open(
-                        access,
-                        &replica.unwrap_or(shard.master),
-                        Some(self.received),
-                        given_up,
-                    )?));
+                    let open =
+                        |node: &str| NodeStream::open(access, node, Some(self.received), given_up);
+                    let replica = access.best_source(&shard);
+                    // A replica that has just restarted has no backlog.
+                    if replica != shard.master
+                        && continues(&replica).unwrap_or(false)
+                        && let Ok(link @ (_, Granted::Continue { .. })) = open(&replica)
+                    {
+                        return Ok(Some(link));
+                    }
+                    return Ok(Some(open(&shard.master)?));
                 }
                 Ok(false) => {}
                 Err(error) => outcome = Err(error),
@@ -195,10 +198,12 @@ impl Cutter<'_> {
                 .as_ref()
                 .is_none_or(|old| old.owned != new.owned || old.importing != new.importing)
         {
-            self.queue.state.lock().claiming[self.copier.index] = true;
             self.stretch.claims.push(self.claim.insert(new).clone());
         }
-        self.second = self.second.max(unit.second.unwrap_or(0));
+        if let Some(second) = unit.second {
+            self.second = self.second.max(second);
+            self.queue.state.lock().claiming[self.copier.index] = Some(self.claim.is_some());
+        }
         // The clock may have passed several ends at once.
         while self.second >= self.next_end() {
             self.close(self.next_end())?;

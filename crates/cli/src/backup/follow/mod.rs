@@ -55,8 +55,8 @@ struct State {
     pieces: Vec<VecDeque<Piece>>,
     changes: VecDeque<(i64, Kind, Vec<u8>)>,
     bytes: usize,
-    /// Shards whose logs report their slots. Those of version 0.2 do not.
-    claiming: Vec<bool>,
+    /// Whether each shard's log reports its slots, once that is known. Those of version 0.2 do not.
+    claiming: Vec<Option<bool>>,
     topology: Topology,
     /// Before this second, the followed shards held all data.
     verified: i64,
@@ -72,7 +72,7 @@ impl Queue {
             pieces: cut.points.iter().map(|_| VecDeque::new()).collect(),
             changes: VecDeque::new(),
             bytes: 0,
-            claiming: vec![false; cut.points.len()],
+            claiming: vec![None; cut.points.len()],
             topology: topology.clone(),
             verified: clock_ms / 1000,
             last: i64::MAX,

@@ -17,6 +17,7 @@ use crate::client::{Client, ClientError};
 
 /// Masters go on marking for a minute. After this long without a request, a second may lack its mark.
 const MARKS_TIMEOUT: Duration = Duration::from_secs(50);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// State is read this long before a second begins, so that a restore to that second has it.
 const STATE_LEAD_MS: i64 = 100;
 
@@ -46,7 +47,7 @@ impl<'a> Monitor<'a> {
     }
 
     pub(in crate::backup) fn run(mut self, queue: &Queue, given_up: &AtomicBool) {
-        let mut succeeded = Instant::now();
+        let (mut succeeded, mut warned) = (Instant::now(), None);
         let wait_until = |ms: i64| {
             thread::sleep(Duration::from_millis((ms - queue.now_ms()).clamp(0, 1000) as u64))
         };
@@ -64,7 +65,14 @@ impl<'a> Monitor<'a> {
                     if second > queue.last() { return } else { continue }
                 }
                 Err(error) if is_late || error.is::<Outgrown>() || queue.is_ending() => error,
-                Err(_) => continue,
+                Err(error) => {
+                    if succeeded.elapsed() > WARN_AFTER
+                        && warned.replace(succeeded) != Some(succeeded)
+                    {
+                        crate::backup::warn(&format!("{error:#}; retrying"));
+                    }
+                    continue;
+                }
             };
             let verified = queue.state.lock().verified;
             return queue.end_at(verified, Some(error));
@@ -89,36 +97,41 @@ impl<'a> Monitor<'a> {
     fn verify(&mut self, queue: &Queue) -> anyhow::Result<i64> {
         let topology = self.pool.topology()?;
         queue.state.lock().topology = topology.clone();
-        let (mut second, mut failure) = (i64::MAX, Ok(()));
+        let (mut second, mut followed, mut failure) = (i64::MAX, 0, Ok(()));
         for shard in &topology.shards {
             match self.verify_master(&shard.master, !shard.slots.is_empty()) {
-                Ok(at) => second = second.min(at),
+                Ok(Some(at)) => (second, followed) = (second.min(at), followed + 1),
+                Ok(None) => {}
                 Err(error) if error.is::<Outgrown>() => return Err(error),
                 Err(_) if shard.slots.is_empty() => {}
                 Err(error) => failure = Err(error),
             }
         }
         failure?;
-        // A follower that still copies its snapshot has not seen a claim yet, so this is retried.
-        ensure!(
-            self.has_same_slots(&topology) || !queue.state.lock().claiming.contains(&false),
-            "slots have moved, and a shard's log does not report its slots"
-        );
+        ensure!(followed >= self.slots.len(), Outgrown("a master has left the cluster".to_owned()));
+        if !self.has_same_slots(&topology) {
+            let claiming = &queue.state.lock().claiming;
+            let why = "slots have moved, and a shard's log does not report its slots";
+            ensure!(!claiming.contains(&Some(false)), Outgrown(why.to_owned()));
+            // A follower that still copies its snapshot has seen no mark yet, so this is retried.
+            ensure!(!claiming.contains(&None), why);
+        }
         Ok(second)
     }
 
-    fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<i64> {
+    /// Returns the second of a followed master.
+    fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<Option<i64>> {
         let info =
             self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;
         if histories(&info).any(|id| self.histories.contains(id)) {
             self.histories.extend(histories(&info).take(1).map(str::to_owned));
-            return Ok(self.pool.with(master, request_marks)?);
+            return Ok(Some(self.pool.with(master, request_marks)?));
         }
         ensure!(
             !has_slots && !info.contains(":keys="),
             Outgrown(format!("{master} is a new master, or has lost its history"))
         );
-        Ok(i64::MAX)
+        Ok(None)
     }
 
     fn has_same_slots(&self, topology: &Topology) -> bool {

@@ -19,8 +19,8 @@ const POLL: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(2);
 /// How long shards may take to reach the chain's last second.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to check that the backup is still in the store, and to repeat a warning.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often to repeat a warning.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(in crate::backup) struct Uploader<'a> {
     archive: Archive<'a>,
@@ -29,7 +29,6 @@ pub(in crate::backup) struct Uploader<'a> {
     head: Head,
     /// The second that the store has reached.
     until: i64,
-    check_at: Instant,
 }
 
 impl<'a> Uploader<'a> {
@@ -40,14 +39,7 @@ impl<'a> Uploader<'a> {
         manifest: &Manifest,
     ) -> Uploader<'a> {
         let head = Head { checksum: manifest.checksum.clone(), ..Head::default() };
-        Uploader {
-            archive,
-            queue,
-            pool,
-            head,
-            until: manifest.first_second() - 1,
-            check_at: Instant::now() + CHECK_INTERVAL,
-        }
+        Uploader { archive, queue, pool, head, until: manifest.first_second() - 1 }
     }
 
     /// Runs until the chain ends. Returns `Ok` if that was asked for and nothing is missing.
@@ -93,7 +85,7 @@ impl<'a> Uploader<'a> {
 
     fn upload(&mut self, until: i64, mut pieces: Vec<Piece>) -> anyhow::Result<()> {
         let (archive, number) = (self.archive, self.head.number + 1);
-        self.retry(|| upload_logs(archive, number, &mut pieces))?;
+        Self::retry(|| upload_logs(archive, number, &mut pieces))?;
         let increment = Increment {
             format: FORMAT,
             until,
@@ -103,16 +95,13 @@ impl<'a> Uploader<'a> {
             previous: self.head.checksum.clone(),
         };
         self.head.checksum =
-            self.retry(|| archive.write_json(&increment_name(number), &increment))?;
+            Self::retry(|| archive.write_json(&increment_name(number), &increment))?;
         (self.head.number, self.until) = (number, until);
         self.write_head(Some(until + self.queue.period));
-        if Instant::now() >= self.check_at {
-            self.check_at = Instant::now() + CHECK_INTERVAL;
-            ensure!(
-                !matches!(archive.store.open(&archive.path(MANIFEST), 0), Ok(None)),
-                "the backup is no longer in the store"
-            );
-        }
+        ensure!(
+            !matches!(archive.store.open(&archive.path(MANIFEST), 0), Ok(None)),
+            "the backup is no longer in the store"
+        );
         for line in losses::list(&[increment]) {
             report(&format!("Backup {}: {line}", archive.name));
         }
@@ -125,7 +114,7 @@ impl<'a> Uploader<'a> {
         Ok(())
     }
 
-    fn upload_changes(&mut self, number: u32, until: i64) -> anyhow::Result<Vec<Change>> {
+    fn upload_changes(&self, number: u32, until: i64) -> anyhow::Result<Vec<Change>> {
         let (archive, mut changes) = (self.archive, Vec::new());
         let due: Vec<_> = {
             let mut state = self.queue.state.lock();
@@ -134,7 +123,7 @@ impl<'a> Uploader<'a> {
         };
         for (at, (second, kind, content)) in due.into_iter().enumerate() {
             let file =
-                self.retry(|| kind.store(archive, &format!("{number:06}-{}-", at + 1), &content))?;
+                Self::retry(|| kind.store(archive, &format!("{number:06}-{}-", at + 1), &content))?;
             self.queue.state.lock().bytes -= content.len();
             changes.push(Change { second, kind, file });
         }
@@ -158,16 +147,15 @@ impl<'a> Uploader<'a> {
     }
 
     /// Repeats a write until it succeeds, or until the process is to end.
-    fn retry<T>(&mut self, mut write: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    fn retry<T>(mut write: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let mut warn_at = Instant::now();
         loop {
             let is_last = stop::is_asked();
             match write() {
                 Err(error) if !is_last => {
-                    self.check_at = Instant::now();
                     if Instant::now() >= warn_at {
                         warn(&format!("{error:#}; retrying"));
-                        warn_at = Instant::now() + CHECK_INTERVAL;
+                        warn_at = Instant::now() + WARN_INTERVAL;
                     }
                     stop::sleep(RETRY);
                 }

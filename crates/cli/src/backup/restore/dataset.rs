@@ -1,5 +1,6 @@
 //! The keys at the time of the restore, as local snapshots.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
@@ -24,7 +25,11 @@ const BUFFER_BYTES: usize = 1 << 20;
 const BASE: &str = "appendonly.aof.1.base.rdb";
 const INCREMENT: &str = "appendonly.aof.1.incr.aof";
 
-pub(in crate::backup) struct Dataset(Vec<(Part, PathBuf)>);
+pub(in crate::backup) struct Dataset {
+    parts: Vec<(Part, PathBuf)>,
+    /// Keys that the last scan found in slots which their shard did not serve.
+    pub(super) unserved: Cell<u64>,
+}
 
 impl Dataset {
     /// Fetches and replays all parts.
@@ -37,12 +42,12 @@ impl Dataset {
             }
             parts.push((part, path));
         }
-        Ok(Dataset(parts))
+        Ok(Dataset { parts, unserved: Cell::new(0) })
     }
 
     /// The indexes and dictionaries. Every shard has the same.
     pub(super) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
-        self.0
+        self.parts
             .first()
             .map_or(Ok(Vec::new()), |(_, path)| read_snapshot(path, "reading", |_, _| Ok(())))
     }
@@ -61,7 +66,8 @@ impl Dataset {
             count += 1;
             visit(db, entry)
         };
-        let importers = || self.0.iter().filter(|(part, _)| !part.importing.is_empty());
+        self.unserved.set(0);
+        let importers = || self.parts.iter().filter(|(part, _)| !part.importing.is_empty());
         let mut imported = BTreeSet::new();
         for (part, path) in importers() {
             read_snapshot(path, label, |db, entry| {
@@ -71,11 +77,13 @@ impl Dataset {
                 Ok(())
             })?;
         }
-        for (part, path) in &self.0 {
+        for (part, path) in &self.parts {
             read_snapshot(path, &format!("{label} shard {}", part.shard + 1), |db, entry| {
                 if part.owned.contains(slot_of(&entry.key)) {
                     visit(db, &entry)?;
                     imported.remove(&(db, entry.key));
+                } else if part.end.is_none() && !part.importing.contains(slot_of(&entry.key)) {
+                    self.unserved.update(|count| count + 1);
                 }
                 Ok(())
             })?;

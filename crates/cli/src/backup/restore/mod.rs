@@ -155,6 +155,9 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         Some(folders::fill(&options.folders, &dataset, &definitions)?)
     };
     scratch.finish();
+    if let count @ 1.. = dataset.unserved.get() {
+        definitions.omitted.push(format!("{count} keys on masters that did not serve their slots (copies or remains of a slot move)"));
+    }
     report(
         result
             .as_deref()
