@@ -129,6 +129,8 @@ def test_the_owners_values_count_inside_a_move(start_node, tmp_path):
     slotward("backup", tmp_path, *source.where)
     slotward("restore", tmp_path, "--cluster", target.address)
     assert target.call("MGET", "{b}both", "{b}moved") == ["owner", "owner"]
+    assert "migrating a slot" in slotward("restore", tmp_path, *source.where, "--replace", fails=True)
+    assert "older data" in slotward("restore", tmp_path, "--folders", source[0].folder, "--replace", fails=True)
 
 
 def test_following_outlasts_a_new_shard_and_its_first_node(start_node, tmp_path):
@@ -223,3 +225,14 @@ def test_age_opens_the_files_and_wrong_keys_are_named(start_node, tmp_path):
         assert error in slotward(*restore, *options, fails=True) and not (tmp_path / "new").exists()
     phrase.write_text("right\n")
     slotward(*restore, *locked)
+
+
+def test_unusual_definitions_return_and_the_targets_functions_stay(start_node, tmp_path):
+    source, target = start_node(), start_node()
+    ask(source, ["FT.DICTADD d w", "FT.DICTDEL d w", "FT.CREATE i SCHEMA t TEXT", "FT.ALIASADD a i",
+                 "FT.CREATE a SCHEMA t TEXT", "FT.SYNUPDATE i g zoo skipinitialscan"])
+    target.call("FUNCTION", "LOAD", LIBRARY)
+    slotward("backup", tmp_path, "--cluster", source.address)
+    slotward("restore", tmp_path, "--cluster", target.address)
+    lines = ["FT._LIST", "FT.SYNDUMP i"]
+    assert ask(target, lines) == ask(source, lines) and target.call("FCALL", "f", 0) == 1

@@ -60,6 +60,10 @@ impl Keys {
     pub(super) fn for_reading(options: &IdentityOptions) -> anyhow::Result<Keys> {
         let mut keys = Keys::default();
         for path in &options.identity {
+            ensure!(
+                !path.to_string_lossy().contains("AGE-SECRET-KEY"),
+                "--identity takes a file, not the key itself"
+            );
             let identities = read_identities(path, options.passphrase_file.as_deref());
             keys.identities.extend(
                 identities

@@ -101,6 +101,10 @@ impl Kind {
         {
             for (_, args) in unit.commands() {
                 let words: Vec<&[u8]> = args.iter().collect();
+                // An emptied dictionary.
+                if matches!(words[..], [b"FT.DICTADD", _]) {
+                    continue;
+                }
                 let is_expected = matches!(
                     (self, &words[..]),
                     (

@@ -18,6 +18,8 @@ use crate::{on_disk, stop};
 /// A node is sent so much before its replies are awaited.
 const AHEAD_BYTES: usize = 4 << 20;
 const SEND_BYTES: usize = 256 << 10;
+/// A node of a cluster compares each term with the whole dictionary, and serves no client meanwhile.
+const TERMS_PER_COMMAND: usize = 256;
 /// A large value may take long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sentinels may have to elect a leader first.
@@ -64,6 +66,12 @@ impl<'a> Cluster<'a> {
         Ok(Cluster { access, topology, masters, owners })
     }
 
+    /// The current and the former replication id of the first shard. They identify the target across a failover.
+    pub(super) fn history(&self) -> [String; 2] {
+        ["master_replid", "master_replid2"]
+            .map(|name| field(&self.masters[0].info, name).unwrap_or_default().to_owned())
+    }
+
     pub(super) fn owner(&self, key: &[u8]) -> usize {
         self.owners[usize::from(slot_of(key).get())]
     }
@@ -89,12 +97,10 @@ impl<'a> Cluster<'a> {
             })?;
         }
         if !scratch.has_begun() {
-            for master in self.masters.iter_mut().filter(|master| master.holds_keys()) {
-                master.client.call(&["FLUSHALL", "SYNC"])?;
-            }
+            self.drop_keys(definitions, options)?;
         }
         let replaces = options.replace || scratch.has_begun();
-        scratch.begin()?;
+        scratch.begin(&self.history()[0])?;
         for master in &mut self.masters {
             master.info = master.client.text(&["INFO", "stats"])?;
             if !definitions.function_dump.is_empty() {
@@ -135,6 +141,26 @@ impl<'a> Cluster<'a> {
             "slots have changed their master meanwhile"
         );
         Ok(format!("{keys} keys were restored. {written}"))
+    }
+
+    fn drop_keys(
+        &mut self,
+        definitions: &mut Definitions,
+        options: &Options,
+    ) -> anyhow::Result<()> {
+        if !options.skip_indexes && self.masters.iter().any(Master::holds_keys) {
+            // If the target refuses a definition, it still has its keys. A flush may drop the indexes again.
+            let tried = set_indexes(&mut self.masters[0].client, definitions, true);
+            tried
+                .or_else(
+                    |error| if error.to_string().contains("OOM") { Ok(()) } else { Err(error) },
+                )
+                .context("the indexes cannot be restored (--skip-indexes)")?;
+        }
+        for master in self.masters.iter_mut().filter(|master| master.holds_keys()) {
+            master.client.call(&["FLUSHALL", "SYNC"])?;
+        }
+        Ok(())
     }
 
     fn set_settings(&mut self, settings: &[Words]) -> anyhow::Result<()> {
@@ -223,7 +249,13 @@ fn set_indexes(
         // Other servers cannot list their dictionaries.
         let left = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
         for words in left.iter().filter(|words| words[0] == b"FT.DICTADD") {
-            agreed(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
+            for terms in words[2..]
+                .chunks(TERMS_PER_COMMAND)
+                .filter(|_| !definitions.indexes.contains(words))
+            {
+                stop::check()?;
+                agreed(client, &[&[b"FT.DICTDEL".to_vec(), words[1].clone()], terms].concat())?;
+            }
         }
     }
     for words in definitions
@@ -235,7 +267,11 @@ fn set_indexes(
             words[1].escape_ascii()
         ));
     }
-    Ok(definitions.indexes.iter().try_for_each(|words| agreed(client, words))?)
+    for words in &definitions.indexes {
+        stop::check()?;
+        agreed(client, words)?;
+    }
+    Ok(())
 }
 
 impl Master {

@@ -1,5 +1,7 @@
 //! The functions, indexes, users and settings that a restore brings back, and what it leaves out.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail};
 use slotward_rdb::{ModuleData, ReadLimits, restore_functions};
 
@@ -92,6 +94,7 @@ impl Definitions {
                 );
             }
         }
+        self.indexes = condensed(&self.indexes);
         if self.indexes.is_empty() && self.libraries.is_empty() && self.users.len() <= 1 {
             return Ok(());
         }
@@ -134,4 +137,29 @@ impl Definitions {
         let restored = counts.map(|(name, count)| format!("Restored {name}: {count}."));
         restored.chain(self.omitted.iter().map(|what| format!("Not restored: {what}."))).collect()
     }
+}
+
+/// One command for each group of synonyms, and none for empty dictionaries or for aliases that an index hides.
+fn condensed(commands: &[Words]) -> Vec<Words> {
+    const OPTION: &[u8] = b"SKIPINITIALSCAN";
+    let is_index =
+        |name: &[u8]| commands.iter().any(|words| words[0] == b"FT.CREATE" && words[1] == name);
+    let (mut kept, mut groups) = (Vec::new(), BTreeMap::<_, Words>::new());
+    for words in commands {
+        match &words[0][..] {
+            b"FT.DICTADD" if words.len() == 2 => {}
+            b"FT.ALIASADD" if is_index(&words[1]) => {}
+            b"FT.SYNUPDATE" => {
+                groups.entry(&words[..3]).or_default().extend_from_slice(&words[3..])
+            }
+            _ => kept.push(words.clone()),
+        }
+    }
+    for (head, mut terms) in groups {
+        if terms.first().is_some_and(|term| term.eq_ignore_ascii_case(OPTION)) {
+            terms.insert(0, OPTION.to_vec());
+        }
+        kept.push([head, &terms].concat());
+    }
+    kept
 }

@@ -32,6 +32,16 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
         );
         let holds_data = folder.join(SNAPSHOT).exists() || folder.join(LOG).exists();
         ensure!(replace || !holds_data, "{name} holds data: --replace drops them");
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            let file = entry.file_name().to_string_lossy().into_owned();
+            let is_other_log = file != LOG && entry.path().join("appendonly.aof.manifest").exists();
+            ensure!(
+                !is_other_log
+                    && !file.starts_with("slotward-topology-")
+                    && !file.starts_with("slotward-sentinel"),
+                "{name} holds {file}, which would bring older data back: use empty folders for all nodes, or --cluster"
+            );
+        }
     }
     Ok(())
 }

@@ -131,6 +131,9 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         true => Scratch::temporary(options.scratch.as_deref())?,
         false => Scratch::open(options.scratch.as_deref(), &id[..16], options.resume)?,
     };
+    if scratch.has_begun() {
+        scratch.expect_target(&Cluster::connect(access, true)?.history())?;
+    }
     let may_hold_keys = options.replace || scratch.has_begun();
     match access.is_told() {
         true => drop(Cluster::connect(access, may_hold_keys)?),

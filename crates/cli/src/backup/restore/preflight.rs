@@ -15,6 +15,11 @@ use crate::client::{Client, ClientError};
 
 /// What a key takes besides its name and content, in Slotward and in other servers.
 const ENTRY_BYTES: (u64, u64) = (16, 40);
+/// Every server since Redis 7.0 reads the types of RDB up to this number, except those of modules.
+const LAST_COMMON_TYPE: u8 = 19;
+const MODULE_TYPE: u8 = 7;
+/// A probe of this size fits in a connection's usual buffer.
+const PROBE_BYTES: usize = 16 << 10;
 /// Errors that a command gets whatever its arguments are.
 const REFUSALS: [&str; 6] =
     ["NOPERM", "ERR unknown", "READONLY", "NOREPLICAS", "MISCONF", "CLUSTERDOWN"];
@@ -66,6 +71,18 @@ pub(super) fn check(
     options: &Options,
 ) -> anyhow::Result<()> {
     adapt(cluster, definitions)?;
+    if definitions.libraries.is_empty() && !options.replace {
+        definitions.function_dump.clear();
+    }
+    for Master { client, address, .. } in
+        cluster.masters.iter_mut().filter(|_| cluster.topology.is_cluster)
+    {
+        let is_migrating = client.text(&["CLUSTER", "NODES"])?.contains("->-");
+        ensure!(
+            !is_migrating,
+            "{address} is migrating a slot: finish that first (redis-cli --cluster fix)"
+        );
+    }
     let (mut shares, mut has_all_keys) = (Vec::new(), true);
     for index in 0..cluster.masters.len() {
         check_commands(&mut cluster.masters[index], definitions, options)?;
@@ -150,7 +167,10 @@ fn check_commands(
     let (holds_keys, client) = (master.holds_keys(), &mut master.client);
     let needed = [
         (holds_keys && options.replace, "FLUSHALL invalid"),
-        (!has_functions(client, definitions)?, "FUNCTION RESTORE invalid"),
+        (
+            !definitions.function_dump.is_empty() && !has_functions(client, definitions)?,
+            "FUNCTION RESTORE invalid",
+        ),
         (!definitions.users.is_empty(), "ACL LIST"),
     ];
     for (_, line) in needed.iter().filter(|(is_needed, _)| *is_needed) {
@@ -191,9 +211,21 @@ fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
 /// A server parses a value that has expired, and does not store it.
 fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow::Result<()> {
     for ((name, _), (key, payload)) in &share.samples {
+        if payload[0] != MODULE_TYPE && payload[0] <= LAST_COMMON_TYPE {
+            continue;
+        }
         let unused = unused_key(cluster, index, key);
         let master = &mut cluster.masters[index];
         let is_ours = field(&master.info, "slotward_version").is_some();
+        let (limit, used) = (master.number("maxmemory"), master.number("used_memory"));
+        ensure!(
+            is_ours
+                || limit == 0
+                || payload.len() <= PROBE_BYTES
+                || used + 4 * payload.len() as u64 <= limit,
+            "{} is too full to try a key of type {name} without evicting others: empty it first",
+            master.address
+        );
         match master.client.call_bytes(&[&b"RESTORE"[..], &unused, b"1", payload, b"ABSTTL"]) {
             Err(ClientError::Refused(_, text))
                 if is_ours && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
@@ -221,7 +253,7 @@ fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
             .ok()
             .and_then(|reply| strings(&reply).pop());
         let (bytes, key) = &share.largest;
-        if value.and_then(|value| number(&value)).is_some_and(|limit| *bytes as u64 > limit) {
+        if value.and_then(|value| size(&value)).is_some_and(|limit| *bytes as u64 > limit) {
             bail!(
                 "the key {} has {bytes} bytes: raise {name} on {}",
                 key.escape_ascii(),
@@ -232,13 +264,18 @@ fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn number(text: &[u8]) -> Option<u64> {
-    str::from_utf8(text).ok()?.parse().ok()
+/// Reads a size such as `28mb`, as a node does.
+fn size(text: &[u8]) -> Option<u64> {
+    let mut config = slotward_config::Config::new();
+    let mut shared = slotward_config::SharedSettings::parse("");
+    shared.set("maxmemory", str::from_utf8(text).ok()?).ok()?;
+    let _problems = config.share(&shared);
+    Some(config.settings().maxmemory)
 }
 
 fn check_memory(master: &Master, share: &Share, settings: &[Words]) -> anyhow::Result<()> {
     let restored =
-        settings.iter().find(|words| words[2] == b"maxmemory").and_then(|words| number(&words[3]));
+        settings.iter().find(|words| words[2] == b"maxmemory").and_then(|words| size(&words[3]));
     let (name, limit) = match restored.unwrap_or_else(|| master.number("maxmemory")) {
         0 => ("memory", master.number("total_system_memory")),
         limit => ("maxmemory", limit),

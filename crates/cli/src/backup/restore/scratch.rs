@@ -73,12 +73,18 @@ impl Scratch {
         self.has_kept(&self.path.join(BEGUN))
     }
 
+    /// Forgets that the restore has begun, unless the target has one of these ids.
+    pub(super) fn expect_target(&self, ids: &[String]) -> std::io::Result<()> {
+        let path = self.path.join(BEGUN);
+        if ids.contains(&fs::read_to_string(&path)?) { Ok(()) } else { fs::remove_file(path) }
+    }
+
     pub(super) fn keep(&mut self) {
         self.is_kept = true;
     }
 
-    pub(super) fn begin(&self) -> anyhow::Result<()> {
-        Ok(fs::write(self.path.join(BEGUN), "")?)
+    pub(super) fn begin(&self, target: &str) -> anyhow::Result<()> {
+        Ok(fs::write(self.path.join(BEGUN), target)?)
     }
 
     pub(super) fn finish(mut self) {
