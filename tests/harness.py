@@ -15,6 +15,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 import time
 
 import redis
@@ -65,6 +66,7 @@ def _is_free(port):
 
 
 _next_port = random.randrange(11000, 19000)
+_port_lock = threading.Lock()
 # Parallel workers divide each thousand ports among them, so ports 1000 and 10000 higher are theirs too.
 _worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 _workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
@@ -74,9 +76,10 @@ def free_port():
     """A port that is free, as is the one 1000 above it (gRPC of a sentinel)."""
     global _next_port
     while True:
-        _next_port = _next_port + 1 if _next_port < 21000 else 11000
-        if _next_port % 1000 * _workers // 1000 == _worker and _is_free(_next_port) and _is_free(_next_port + 1000):
-            return _next_port
+        with _port_lock:
+            port = _next_port = _next_port + 1 if _next_port < 21000 else 11000
+        if port % 1000 * _workers // 1000 == _worker and _is_free(port) and _is_free(port + 1000):
+            return port
 
 
 def free_ports(count):
