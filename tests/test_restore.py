@@ -130,6 +130,7 @@ def test_the_owners_values_count_inside_a_move(start_node, tmp_path):
     slotward("restore", tmp_path, "--cluster", target.address)
     assert target.call("MGET", "{b}both", "{b}moved") == ["owner", "owner"]
     assert "migrating a slot" in slotward("restore", tmp_path, *source.where, "--replace", fails=True)
+    source[0].kill()
     assert "older data" in slotward("restore", tmp_path, "--folders", source[0].folder, "--replace", fails=True)
 
 
@@ -204,8 +205,9 @@ def test_an_interrupted_restore_resumes_without_fetching_again(start_node, tmp_p
     assert "--resume" in slotward(*restore, "--allow-eviction", fails=True)
     target.call("CONFIG", "SET", "maxmemory", 0)
     assert "holds keys" in slotward(*restore, fails=True)
+    slotward(*restore, "--resume", "--dry-run")
     (store / "b/shard-1.rdb").unlink()
-    slotward(*restore, "--resume")
+    slotward(*restore, "--resume", "--cluster", f"localhost:{target.port}")
     assert target.call("DEBUG", "DIGEST") == source.call("DEBUG", "DIGEST") and not [*(tmp_path / "scratch").iterdir()]
 
 
@@ -236,3 +238,36 @@ def test_unusual_definitions_return_and_the_targets_functions_stay(start_node, t
     slotward("restore", tmp_path, "--cluster", target.address)
     lines = ["FT._LIST", "FT.SYNDUMP i"]
     assert ask(target, lines) == ask(source, lines) and target.call("FCALL", "f", 0) == 1
+
+
+def test_the_folder_of_a_running_node_is_refused(start_node, tmp_path):
+    node = start_node("--appendonly", "yes")
+    slotward("backup", tmp_path, "--cluster", node.address)
+    assert "is running" in slotward("restore", tmp_path, "--folders", node.folder, "--replace", fails=True)
+    assert (node.folder / "appendonlydir").exists()
+
+
+def test_a_setting_that_would_block_writes_is_left_out(start_node, tmp_path):
+    source, target = Masters(start_node, 2), start_node()
+    ask(source[0], ["SET b v", "SLOTWARD SETTINGS SET min-replicas-to-write 1 slowlog-max-len 77"])
+    slotward("backup", tmp_path, *source.where)
+    assert "Not restored: min-replicas" in slotward("restore", tmp_path, "--cluster", target.address, "--settings")
+    assert target.call("APPEND", "b", "v") == 2
+
+
+def test_a_backup_time_in_the_future_does_not_stick(start_node):
+    node = start_node()
+    node.call("SLOTWARD", "BACKUP", int(time.time()) + 10**7)
+    assert 0 < node.info("everything")["slotward_last_backup_time"] <= time.time()
+
+
+def test_a_signal_ends_a_restore_that_waits_for_a_node(start_node, tmp_path):
+    source, target = start_node(), start_node()
+    source.call("SET", "k", "v")
+    slotward("backup", tmp_path / "store", "--cluster", source.address)
+    target.call("CLIENT", "PAUSE", 200_000, "WRITE")
+    words = ["restore", tmp_path / "store", "--cluster", target.address, "--scratch", tmp_path]
+    with subprocess.Popen([harness.BINARY, *words]) as restore:
+        eventually(lambda: target.info("clients")["blocked_clients"], "the restore to wait")
+        restore.terminate()
+        assert restore.wait(60) == 130

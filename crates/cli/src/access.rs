@@ -84,6 +84,10 @@ pub(crate) struct Topology {
 impl Topology {
     /// Fails unless every slot has a master.
     pub(crate) fn check_whole(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.shards.is_empty(),
+            "it knows no cluster; for a group without slots, name a data node and not a sentinel"
+        );
         let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
         let owned: usize = self.shards.iter().flat_map(|shard| &shard.slots).map(count).sum();
         ensure!(
@@ -105,15 +109,16 @@ pub(crate) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
-/// Reads a file that holds only a secret. A byte-order mark and line breaks around it are not part of it.
+/// Reads a file that holds only a secret.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let read = || {
-        anyhow::Ok(slotward_config::text_of(slotward_config::without_mark(&std::fs::read(path)?)?))
+        anyhow::Ok(slotward_config::text_of(slotward_config::secret_in_file(&std::fs::read(
+            path,
+        )?)?))
     };
-    let text = read().with_context(|| format!("cannot read {}", path.display()))?;
-    let secret = text.trim_matches(['\r', '\n']);
+    let secret = read().with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(!secret.is_empty(), "{} is empty", path.display());
-    Ok(secret.to_owned())
+    Ok(secret)
 }
 
 impl Access {

@@ -1,5 +1,6 @@
 //! Being asked to stop: what was begun is taken back or brought to its end, then the process ends.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,21 @@ pub(crate) fn listen() -> anyhow::Result<()> {
         });
     });
     Ok(())
+}
+
+/// As [`listen`], and exits if the process still runs `timeout` after the signal.
+pub(crate) fn listen_with_timeout(timeout: Duration) -> anyhow::Result<()> {
+    std::thread::spawn(move || {
+        sleep(Duration::MAX);
+        std::thread::sleep(timeout);
+        let _ = writeln!(
+            std::io::stderr(),
+            "Error: interrupted while waiting for a node or the store; temporary files may remain"
+        );
+        #[allow(clippy::exit, reason = "the main thread is blocked")]
+        std::process::exit(130);
+    });
+    listen()
 }
 
 /// Whether the process is to end.

@@ -42,7 +42,7 @@ pub use rewrite::{
     was_rewritten_with_secrets,
 };
 pub use row::{Effect, Kind, Mutability, Setting};
-pub use secrets::{REDACTED, is_secret};
+pub use secrets::{REDACTED, is_secret, secret_in_file};
 pub use sentinel::{Monitor, SentinelLines};
 pub use shared::SharedSettings;
 pub use store::{Config, SetError, find, nearest};

@@ -7,10 +7,11 @@ use crate::Kind;
 use crate::environment::{CONFIG_FILE, Variable, dashed, variable};
 use crate::field::BadValue;
 use crate::file::{Line, lines, quote_line};
+use crate::secrets::secret_in_file;
 use crate::sentinel;
 use crate::store::{Config, find, nearest, one_text};
 use crate::table::RETIRED;
-use crate::text::{bytes_of, plain_text, text_of, without_mark};
+use crate::text::{bytes_of, plain_text, text_of};
 use crate::yaml::{self, Directive};
 
 /// Files may include files this deep.
@@ -204,15 +205,7 @@ impl Loader<'_> {
             |cause: String| LoadError { place: place.to_owned(), line: path.to_owned(), cause };
         let files = (self.read)(path).map_err(fail)?;
         let bytes = files.into_iter().map(|(_, bytes)| bytes).next().unwrap_or_default();
-        let mut secret = without_mark(&bytes).map_err(|error| fail(error.to_string()))?;
-        // Blank lines around it are not part of it.
-        let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
-        let text_end = secret.trim_ascii_end().len();
-        let end =
-            secret[text_end..].iter().position(is_break).map_or(secret.len(), |at| text_end + at);
-        let text_start = end - secret[..end].trim_ascii_start().len();
-        secret =
-            &secret[secret[..text_start].iter().rposition(is_break).map_or(0, |at| at + 1)..end];
+        let secret = secret_in_file(&bytes).map_err(|error| fail(error.to_string()))?;
         if secret.is_empty() {
             return Err(fail("the file is empty: it has to hold the secret".to_owned()));
         }

@@ -2,6 +2,7 @@
 
 use crate::store::find;
 use crate::table::{SETTINGS, Settings};
+use crate::text::{WideText, without_mark};
 
 /// What listings show in place of a secret.
 pub const REDACTED: &str = "(redacted)";
@@ -9,6 +10,19 @@ pub const REDACTED: &str = "(redacted)";
 /// Whether the value of the setting with this name or alias must not be shown.
 pub fn is_secret(name: &str) -> bool {
     find(name).is_some_and(|row| row.secret)
+}
+
+/// The secret in a file that holds nothing else, without a byte-order mark and the blank lines around it.
+///
+/// # Errors
+/// The file is in UTF-16 or UTF-32.
+pub fn secret_in_file(content: &[u8]) -> Result<&[u8], WideText> {
+    let text = without_mark(content)?;
+    let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    let last = text.trim_ascii_end().len();
+    let end = text[last..].iter().position(is_break).map_or(text.len(), |at| last + at);
+    let first = end - text[..end].trim_ascii_start().len();
+    Ok(&text[text[..first].iter().rposition(is_break).map_or(0, |at| at + 1)..end])
 }
 
 impl Settings {

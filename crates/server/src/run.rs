@@ -53,6 +53,7 @@ pub fn run(
     let workers = worker_count(config.settings());
     descriptors::limit_clients(&mut config, workers).map_err(anyhow::Error::msg)?;
     let settings = config.settings().clone();
+    let _in_use = mark_folder_in_use();
     let listeners = listen::open(&settings)?;
     let node = Node::new(Origin {
         config_file: config_file.to_owned(),
@@ -168,6 +169,11 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
         control::recall(config).map_err(anyhow::Error::msg)?;
     }
     Ok(sentinel_group)
+}
+
+/// Takes a shared lock on the data folder, so that `restore --folders` refuses it. Not every file system has locks.
+fn mark_folder_in_use() -> Option<fs::File> {
+    fs::File::open(".").ok().filter(|folder| folder.try_lock_shared().is_ok())
 }
 
 /// The lines that supervisors and test suites look for at the start.

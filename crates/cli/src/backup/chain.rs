@@ -7,6 +7,7 @@ use anyhow::{anyhow, ensure};
 use super::archive::{Archive, Damage};
 use super::catalog::Listing;
 use super::manifest::{HEAD, Head, Increment, Manifest, increment_name};
+use super::state::Kind;
 use crate::stop;
 
 /// Documents that are fetched at the same time. A day has thousands.
@@ -82,10 +83,19 @@ impl Chain {
         head.map(drop)
     }
 
-    /// Ends the chain before the first increment with a damaged file.
-    pub(super) fn end_at_damage(&mut self, archive: Archive<'_>) -> anyhow::Result<()> {
-        let verify =
-            |increment: &Increment| increment.files().try_for_each(|file| archive.verify(file));
+    /// Ends the chain before the first increment with a damaged file that the restore needs.
+    pub(super) fn end_at_damage(
+        &mut self,
+        archive: Archive<'_>,
+        is_omitted: impl Fn(Kind) -> bool,
+    ) -> anyhow::Result<()> {
+        let verify = |increment: &Increment| {
+            let omitted = increment.changes.iter().filter(|change| is_omitted(change.kind));
+            let mut needed = increment
+                .files()
+                .filter(|file| omitted.clone().all(|change| change.file != **file));
+            needed.try_for_each(|file| archive.verify(file))
+        };
         let first =
             self.increments.iter().enumerate().find_map(|(at, one)| Some((at, verify(one).err()?)));
         if let Some((at, error)) = first {

@@ -77,7 +77,7 @@ enum Phase {
 
 /// Takes a backup. With `--follow`, takes another one whenever the chain of increments cannot go on.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
-    stop::listen()?;
+    stop::listen_with_timeout(std::time::Duration::from_secs(75))?;
     let access = &access.with_password_file(options.pass_file.as_deref())?;
     let keys = &Keys::for_writing(&options.recipient)?;
     let store = &*store::open(&options.store, &options.store_options)?;

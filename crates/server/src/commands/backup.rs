@@ -50,6 +50,8 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
 /// `SLOTWARD BACKUP unix-time-seconds`
 pub(super) fn note_time(call: &mut NodeCall<'_>) -> CommandResult {
     let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
+    // A time from a clock that is ahead would silence the alert for old backups.
+    let at = at.min(clock::unix_now().0.unsigned_abs() / 1000);
     if call.node.backed_up_at.fetch_max(at, Ordering::Relaxed) < at {
         call.node.spawn_on(0, |worker| async move {
             let node = Arc::clone(&worker.node);

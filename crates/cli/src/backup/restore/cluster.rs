@@ -10,16 +10,14 @@ use slotward_types::{Slot, slot_of};
 
 use super::{Dataset, Definitions, Options, Scratch};
 use crate::access::{Access, Topology, field};
-use crate::backup::report;
 use crate::backup::state::{Kind, Words, strings};
+use crate::backup::{report, warn};
 use crate::client::{Client, ClientError};
 use crate::{on_disk, stop};
 
 /// A node is sent so much before its replies are awaited.
 const AHEAD_BYTES: usize = 4 << 20;
 const SEND_BYTES: usize = 256 << 10;
-/// A node of a cluster compares each term with the whole dictionary, and serves no client meanwhile.
-const TERMS_PER_COMMAND: usize = 256;
 /// A large value may take long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sentinels may have to elect a leader first.
@@ -140,6 +138,12 @@ impl<'a> Cluster<'a> {
             self.access.topology()?.owners().eq(self.topology.owners()),
             "slots have changed their master meanwhile"
         );
+        let has_config = !definitions.users.is_empty() || !definitions.settings.is_empty();
+        if has_config && self.masters[0].client.call(&["SLOTWARD", "STATUS"]).is_err() {
+            warn(
+                "without sentinels, users and settings survive a restart only after ACL SAVE or CONFIG REWRITE on each node",
+            );
+        }
         Ok(format!("{keys} keys were restored. {written}"))
     }
 
@@ -249,12 +253,8 @@ fn set_indexes(
         // Other servers cannot list their dictionaries.
         let left = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
         for words in left.iter().filter(|words| words[0] == b"FT.DICTADD") {
-            for terms in words[2..]
-                .chunks(TERMS_PER_COMMAND)
-                .filter(|_| !definitions.indexes.contains(words))
-            {
-                stop::check()?;
-                agreed(client, &[&[b"FT.DICTDEL".to_vec(), words[1].clone()], terms].concat())?;
+            if words.len() > 2 && !definitions.indexes.contains(words) {
+                agreed(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
             }
         }
     }

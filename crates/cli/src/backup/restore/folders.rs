@@ -14,6 +14,7 @@ use slotward_system::{Folder, sync_folder};
 use slotward_types::{Slot, UnixMillis, slot_of};
 
 use super::{Dataset, Definitions};
+use crate::backup::warn;
 use crate::cluster::form::share;
 
 /// What a node reads at its start, by default.
@@ -29,6 +30,11 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
         ensure!(
             seen.insert(fs::canonicalize(folder).or_else(|_| std::path::absolute(folder))?),
             "{name} is named twice"
+        );
+        let lock = fs::File::open(folder).map(|folder| folder.try_lock());
+        ensure!(
+            !matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
+            "a node is running in {name}: stop it, or use --cluster"
         );
         let holds_data = folder.join(SNAPSHOT).exists() || folder.join(LOG).exists();
         ensure!(replace || !holds_data, "{name} holds data: --replace drops them");
@@ -65,7 +71,9 @@ pub(super) fn fill(
             fs::create_dir_all(folder).and_then(begin).with_context(cannot_write(index))?,
         ));
     }
+    let mut last_db = 0;
     let keys = dataset.scan("restoring", |db, Entry { key, value, expires_at }| {
+        last_db = last_db.max(db);
         let index = owners[usize::from(slot_of(key).get())];
         let (writer, file) = &mut snapshots[index];
         writer
@@ -75,6 +83,12 @@ pub(super) fn fill(
         }
         Ok(())
     })?;
+    if last_db > 0 && folders.len() > 1 {
+        warn(&format!(
+            "the backup has keys in database {last_db}: start the nodes with cluster-databases {}",
+            u32::from(last_db) + 1
+        ));
+    }
     // All are on disk before the first replaces anything.
     for (index, (writer, file)) in snapshots.iter_mut().enumerate() {
         file.write_all(&writer.finish())

@@ -12,6 +12,7 @@ mod preflight;
 mod scratch;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -29,6 +30,9 @@ pub(super) use dataset::Dataset;
 pub(super) use definitions::Definitions;
 pub(super) use plan::Plan;
 pub(super) use scratch::Scratch;
+
+/// How long a restore may wait for a node or the store after Ctrl-C.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of `restore`.
 #[derive(Debug, Clone, Args)]
@@ -103,6 +107,31 @@ impl Options {
     }
 }
 
+/// Opens the restore's folder. Also returns whether it continues a run that has emptied the target.
+fn open_scratch(
+    access: &Access,
+    plan: &Plan<'_>,
+    options: &Options,
+) -> anyhow::Result<(Scratch, bool)> {
+    let parent = options.scratch.as_deref();
+    let source = &checksum(&serde_json::json!([plan.manifest.checksum, plan.second]))[..12];
+    let target =
+        &checksum(&serde_json::json!([access.named(), format!("{:?}", options.folders)]))[..8];
+    let mut begun = None;
+    if options.resume && access.is_told() {
+        begun = Scratch::find_begun(parent, source, &Cluster::connect(access, true)?.history());
+        if begun.is_none() {
+            report("No earlier run has written keys to this target.");
+        }
+    }
+    let scratch = match &begun {
+        _ if options.dry_run => Scratch::temporary(parent)?,
+        Some(id) => Scratch::open(parent, id, true)?.continued(),
+        None => Scratch::open(parent, &format!("{source}-{target}"), options.resume)?,
+    };
+    Ok((scratch, begun.is_some()))
+}
+
 /// Restores a backup.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     const UNCHANGED: &str = "nothing was changed";
@@ -114,27 +143,15 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         options.to_time.is_none_or(|time| time.subsec_nanosecond() == 0),
         "--to-time takes whole seconds"
     );
-    stop::listen()?;
+    stop::listen_with_timeout(STOP_TIMEOUT)?;
     let keys = &Keys::for_reading(&options.identity)?;
     let store = &*store::open(&options.store, &options.store_options)?;
     let (name, manifest) = plan::choose(store, options)?;
     let archive = Archive { store, name: &name, keys };
     let plan = Plan::read(archive, manifest, options)?;
     report(&format!("Restoring {name}: all that was answered before {:.3}.", plan.moment()?));
-    let id = checksum(&serde_json::json!([
-        plan.manifest.checksum,
-        plan.second,
-        access.named(),
-        format!("{:?}", options.folders)
-    ]));
-    let mut scratch = match options.dry_run {
-        true => Scratch::temporary(options.scratch.as_deref())?,
-        false => Scratch::open(options.scratch.as_deref(), &id[..16], options.resume)?,
-    };
-    if scratch.has_begun() {
-        scratch.expect_target(&Cluster::connect(access, true)?.history())?;
-    }
-    let may_hold_keys = options.replace || scratch.has_begun();
+    let (mut scratch, has_begun) = open_scratch(access, &plan, options)?;
+    let may_hold_keys = options.replace || has_begun;
     match access.is_told() {
         true => drop(Cluster::connect(access, may_hold_keys)?),
         false => folders::check(&options.folders, options.replace)?,

@@ -92,7 +92,7 @@ impl<'a> Plan<'a> {
         );
         let mut chain = Chain::read(archive, &manifest, wanted)?;
         if options.accept_gap {
-            chain.end_at_damage(archive)?;
+            chain.end_at_damage(archive, |kind| options.omits(kind).is_some())?;
         }
         let second = chain.increments.last().map(|last| last.until);
         let mut plan = Plan { archive, manifest, increments: chain.increments, second };

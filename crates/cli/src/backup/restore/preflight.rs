@@ -39,6 +39,8 @@ struct Share {
     samples: BTreeMap<(&'static str, u8), Sample>,
     /// Compaction rules into another slot.
     distant_rules: usize,
+    /// A series with a `countnan` or `countall` rule, which crashes Redis Stack 7.4.
+    nan_rule: Option<Vec<u8>>,
 }
 
 impl Share {
@@ -51,6 +53,10 @@ impl Share {
             self.largest = (payload.len(), entry.key.clone());
         }
         if let ValueRef::Series(series) = value {
+            let mut aggregators = series.rules().iter().map(|rule| rule.aggregation.aggregator());
+            if aggregators.any(|one| matches!(one.name(), "countnan" | "countall")) {
+                self.nan_rule = Some(entry.key.clone());
+            }
             self.distant_rules += series
                 .rules()
                 .iter()
@@ -126,6 +132,14 @@ fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Re
                 words[2].escape_ascii()
             ));
         }
+    }
+    let replicas = cluster.topology.shards.iter().map(|shard| shard.replicas.len() as u64).min();
+    let blocks_writes =
+        |words: &mut Words| words[2] == b"min-replicas-to-write" && size(&words[3]) > replicas;
+    if definitions.settings.extract_if(.., blocks_writes).count() > 0 {
+        definitions
+            .omitted
+            .push("min-replicas-to-write (the target has fewer replicas)".to_owned());
     }
     for words in &mut definitions.indexes {
         let is_ttl =
@@ -210,6 +224,18 @@ fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
 
 /// A server parses a value that has expired, and does not store it.
 fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow::Result<()> {
+    if let Some(key) = &share.nan_rule {
+        let info = &cluster.masters[index].info;
+        let version = field(info, "redis_version")
+            .unwrap_or_default()
+            .split('.')
+            .filter_map(|part| part.parse::<u32>().ok());
+        ensure!(
+            field(info, "slotward_version").is_some() || version.ge([8, 8]),
+            "the target cannot take the key {}: it has a countnan or countall rule",
+            key.escape_ascii()
+        );
+    }
     for ((name, _), (key, payload)) in &share.samples {
         if payload[0] != MODULE_TYPE && payload[0] <= LAST_COMMON_TYPE {
             continue;
@@ -285,7 +311,8 @@ fn check_memory(master: &Master, share: &Share, settings: &[Words]) -> anyhow::R
     } else {
         ENTRY_BYTES.1
     };
-    let needed = master.number("used_memory_startup") + share.bytes + share.keys * entry;
+    let empty = if master.holds_keys() { "used_memory_startup" } else { "used_memory" };
+    let needed = master.number(empty) + share.bytes + share.keys * entry;
     ensure!(
         limit == 0 || needed <= limit,
         "{} needs about {} MB for its keys, and has {} MB of {name} (--allow-eviction tries anyway)",

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+const PREFIX: &str = "slotward-restore-";
 /// Exists once the target holds only what this restore has written.
 const BEGUN: &str = "begun";
 
@@ -15,6 +16,7 @@ pub(in crate::backup) struct Scratch {
     /// Whether it stays after an error, for `--resume`.
     is_kept: bool,
     resumes: bool,
+    has_begun: bool,
     _lock: File,
 }
 
@@ -31,7 +33,7 @@ impl Scratch {
     /// The folder of the restore with this id.
     pub(super) fn open(parent: Option<&Path>, id: &str, resumes: bool) -> anyhow::Result<Scratch> {
         let parent = std::path::absolute(parent.map_or_else(std::env::temp_dir, Path::to_owned))?;
-        let path = parent.join(format!("slotward-restore-{id}"));
+        let path = parent.join(format!("{PREFIX}{id}"));
         match fs::create_dir_all(&parent).and_then(|()| DirBuilder::new().mode(0o700).create(&path))
         {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.exists() => {}
@@ -49,7 +51,13 @@ impl Scratch {
             "the same restore is running in {}",
             path.display()
         );
-        Ok(Scratch { is_kept: resumes || path.join(BEGUN).exists(), path, resumes, _lock: lock })
+        Ok(Scratch {
+            is_kept: resumes || path.join(BEGUN).exists(),
+            path,
+            resumes,
+            has_begun: false,
+            _lock: lock,
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -69,14 +77,30 @@ impl Scratch {
         self.resumes && file.exists()
     }
 
+    /// Whether an earlier run has emptied the target.
     pub(super) fn has_begun(&self) -> bool {
-        self.has_kept(&self.path.join(BEGUN))
+        self.has_begun
     }
 
-    /// Forgets that the restore has begun, unless the target has one of these ids.
-    pub(super) fn expect_target(&self, ids: &[String]) -> std::io::Result<()> {
-        let path = self.path.join(BEGUN);
-        if ids.contains(&fs::read_to_string(&path)?) { Ok(()) } else { fs::remove_file(path) }
+    /// The id of an interrupted restore of this source, into a target with one of these replication ids.
+    pub(super) fn find_begun(
+        parent: Option<&Path>,
+        source: &str,
+        ids: &[String],
+    ) -> Option<String> {
+        let entries = fs::read_dir(parent.map_or_else(std::env::temp_dir, Path::to_owned)).ok()?;
+        entries.flatten().find_map(|entry| {
+            let id = entry.file_name().to_str()?.strip_prefix(PREFIX)?.to_owned();
+            (id.starts_with(source)
+                && ids.contains(&fs::read_to_string(entry.path().join(BEGUN)).ok()?))
+            .then_some(id)
+        })
+    }
+
+    /// Marks this as the folder that [`Scratch::find_begun`] has returned.
+    pub(super) fn continued(mut self) -> Scratch {
+        self.has_begun = true;
+        self
     }
 
     pub(super) fn keep(&mut self) {

@@ -222,7 +222,8 @@ impl StoredSearch {
                 if adds {
                     known.extend(owned(words));
                 } else {
-                    known.retain(|word| !words.contains(&word.as_slice()));
+                    let removed: BTreeSet<&[u8]> = words.iter().copied().collect();
+                    known.retain(|word| !removed.contains(word.as_slice()));
                 }
                 self.dictionaries.retain(|(_, words)| !words.is_empty());
             }
