@@ -1,7 +1,6 @@
 #!/bin/sh
-# Installs what building (`build`), testing (`test`), `make ship` (`ship`), `make far` (`far`), `make package` (`package`),
-# its test (`test-package`), that of the chart (`chart`), clients' suites (`clients`) and checks of the console's page (`page`) need and what is not there
-# yet. Packages come from apt, pip, npm and conda-forge by name. Never starts or enables a service.
+# Installs the missing prerequisites of the named parts (see the end of this file) from apt, pip, npm and conda-forge.
+# Never starts or enables a service.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -86,10 +85,10 @@ venv() {
 }
 
 node_modules() {
-    if ! cmp -s tests/node/package.json tests/node/node_modules/.installed; then
-        say "installing Node packages of tests/node"
-        npm install --prefix tests/node --no-package-lock --no-audit --no-fund --loglevel=error >/dev/null
-        cp tests/node/package.json tests/node/node_modules/.installed
+    if ! cmp -s tests/support/node/package.json tests/support/node/node_modules/.installed; then
+        say "installing Node packages of tests/support/node"
+        npm install --prefix tests/support/node --no-package-lock --no-audit --no-fund --loglevel=error >/dev/null
+        cp tests/support/node/package.json tests/support/node/node_modules/.installed
     fi
 }
 
@@ -159,15 +158,41 @@ client_suite() {
     touch $suite/installed
 }
 
-# Debian has no Helm, conda-forge has.
-need_chart() {
-    if command -v helm >/dev/null 2>&1 || [ -x target/helm/bin/helm ]; then return; fi
+# Debian has no Helm; conda-forge does.
+helm_tool() {
+    if command -v helm >/dev/null 2>&1 || [ -x .venv/helm/bin/helm ]; then return; fi
     if ! command -v micromamba >/dev/null 2>&1; then
-        say "helm is missing: install it (helm.sh), or micromamba"
-        exit 1
+        say "the chart's tests will be skipped: install helm (helm.sh) or micromamba"
+        return
     fi
     say "installing helm"
-    micromamba create -y -q -p target/helm -c conda-forge kubernetes-helm >/dev/null
+    micromamba create -y -q -p "$PWD/.venv/helm" -c conda-forge kubernetes-helm >/dev/null
+}
+
+# unpack COMMAND PACKAGE: extracts a Debian package into .venv/tools. Installing it would enable its service.
+unpack() {
+    if command -v "$1" >/dev/null 2>&1 || [ -x ".venv/tools/usr/bin/$1" ]; then return; fi
+    say "unpacking $2"
+    mkdir -p .venv/tools
+    (
+        cd .venv/tools
+        apt-get download -qq "$2" 2>/dev/null || { apt-get update -qq && apt-get download -qq "$2"; }
+        dpkg -x "$2"_*.deb .
+        rm "$2"_*.deb
+    )
+}
+
+test_tools() {
+    need_test
+    apt_install
+    venv tests/requirements.txt
+    newest_redis
+    cargo_deny
+    helm_tool
+    unpack promtool prometheus
+    unpack prometheus-redis-exporter prometheus-redis-exporter
+    node_modules
+    page_modules
 }
 
 for part in "$@"; do
@@ -177,10 +202,9 @@ for part in "$@"; do
     far) need_far && apt_install ;;
     package) need_package && apt_install ;;
     test-package) need_test_package && apt_install ;;
-    chart) need_chart && venv tests/chart.requirements.txt ;;
     clients) client_suite ;;
     page) need_page && apt_install && page_modules ;;
-    test) need_test && apt_install && venv tests/requirements.txt && newest_redis && cargo_deny && node_modules && page_modules ;;
+    test) test_tools ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
 done

@@ -23,8 +23,8 @@ says Cargo.toml "version = \"$version\""
 says deploy/helm/slotward/Chart.yaml "version: $version"
 says deploy/helm/slotward/Chart.yaml "appVersion: $version"
 says CHANGELOG.md "## $version"
-[ -f "$work/tests/released/$version.tar.gz" ] ||
-    refuse "$tag has no folders for later versions to open: tests/released.py $version writes them"
+[ -f "$work/tests/persistence/releases/$version.tar.gz" ] ||
+    refuse "$tag has no folders for later versions to open: tests/persistence/released.py $version writes them"
 
 make -s -C "$work" package BINARY="${BINARY:+$(realpath "$BINARY")}"
 mkdir -p "$out"

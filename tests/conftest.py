@@ -5,7 +5,7 @@ import tempfile
 
 import pytest
 
-import harness
+from support import harness
 
 
 @pytest.fixture(scope="session", autouse=True)

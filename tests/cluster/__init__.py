@@ -1,0 +1,1 @@
+"""Clusters: formation, slot moves, failover and recovery."""

@@ -1,0 +1,184 @@
+"""Slots that move whole, while clients use them: `CLUSTER MIGRATESLOTS`, `CLUSTER MIGRATION`."""
+
+import signal
+
+import pytest
+import redis
+
+from support.harness import eventually
+from cluster.test_reshard import Writers, other_master
+
+
+def migrations(node):
+    """What CLUSTER GETSLOTMIGRATIONS tells, the newest first."""
+    return [dict(zip(fields[::2], fields[1::2])) for fields in node.call("CLUSTER", "GETSLOTMIGRATIONS")]
+
+
+def move(source, target, first, last):
+    assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last,
+                       "NODE", target.call("CLUSTER", "MYID")) == "OK"
+
+
+def has_ended(node, state="success"):
+    def over():
+        (newest, *_) = migrations(node)
+        return newest["state"] != "migrating" and newest
+    newest = eventually(over, "the move to end", 120)
+    assert newest["state"] == state, newest
+    return newest
+
+
+def first_range(cluster, node):
+    """A range of the node's slots."""
+    me = node.call("CLUSTER", "MYID")
+    slots = cluster.topology(node)[me]["slots"]
+    first, _, last = slots[0].partition("-")
+    return int(first), int(last or first)
+
+
+def keys_of(node):
+    return set(node.client().scan_iter(count=1000))
+
+
+def test_slots_go_there_and_back_under_writes(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    client = cluster.client()
+    for number in range(3000):
+        client.set(f"key:{number}", number, px=None if number % 3 else 10_000_000)
+    for number in range(300):
+        client.rpush(f"list:{number}", *range(number % 20 + 1))
+        client.hset(f"hash:{number}", mapping={"a": number, "b": "x" * number})
+        client.zadd(f"zset:{number}", {"m": number / 7, "n": -1})
+        client.sadd(f"set:{number}", number, "member")
+        client.xadd(f"stream:{number}", {"f": number})
+    digest = {name: client.dump(name) for number in range(300)
+              for name in (f"hash:{number}", f"zset:{number}", f"stream:{number}")}
+    before = client.dbsize()
+    writers = Writers(cluster)
+    first, last = 15_000, 16_000
+    for giver, taker in [(source, target), (target, source), (source, target)]:
+        move(giver, taker, first, last)
+        ended = has_ended(giver)
+        assert ended["slot_ranges"] == f"{first}-{last}" and ended["operation"] == "EXPORT"
+        assert has_ended(taker)["operation"] == "IMPORT"
+        assert 100 < ended["keys_done"] <= ended["keys_total"] < 2 * ended["keys_done"]
+        eventually(lambda: cluster.master_of("{a}") is taker, "everybody to know")
+        enough = len(writers.acknowledged[0]) + 200
+        eventually(lambda: len(writers.acknowledged[0]) > min(enough, 1000), "more writes")
+    writers.finish()
+    assert not any(first <= client.keyslot(key) <= last for key in keys_of(source)), "what has left is gone"
+    assert {name: client.dump(name) for name in digest} == digest
+    for mine in writers.acknowledged:
+        assert len(mine) > 100
+        assert {key: value for key, value in mine.items() if client.get(key) != value} == {}
+    counted = sum(int(client.get(f"writer{writer}:count:{number}") or 0) for writer in range(2) for number in range(50))
+    assert counted >= sum(len(mine) for mine in writers.acknowledged)
+    assert all(client.pttl(f"key:{number}") > 0 for number in range(0, 3000, 300))
+    assert client.dbsize() >= before
+    cluster.wait_healthy()
+    replicas = [node for node in cluster.nodes if node.info("replication").get("master_port") == target.port]
+    assert replicas and all(keys_of(replica) == keys_of(target) for replica in replicas)
+
+
+def test_a_large_value_moves_in_pieces(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    client = cluster.client()
+    members = {f"member:{number}": number / 3 for number in range(20_000)}
+    client.zadd("{a}zset", members)
+    client.sadd("{a}set", *members)
+    client.hset("{a}hash", mapping=members)
+    client.rpush("{a}list", *members)
+    client.set("{a}string", "x" * 3_000_000, px=10_000_000)
+    client.expire("{a}list", 10_000)
+    fill_other = {name: client.type(name) for name in ("{a}zset", "{a}set", "{a}hash", "{a}list", "{a}string")}
+    slot = client.keyslot("{a}")
+    move(source, target, slot, slot)
+    has_ended(source)
+    eventually(lambda: cluster.master_of("{a}") is target, "everybody to know")
+    assert {name: client.type(name) for name in fill_other} == fill_other
+    assert dict(client.zrange("{a}zset", 0, -1, withscores=True)) == members
+    assert client.smembers("{a}set") == set(members)
+    assert client.hgetall("{a}hash") == {name: str(score) for name, score in members.items()}
+    assert client.lrange("{a}list", 0, -1) == list(members)
+    assert client.get("{a}string") == "x" * 3_000_000 and client.pttl("{a}string") > 0 and client.ttl("{a}list") > 0
+
+
+def test_nobody_sees_what_has_not_arrived(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    client = cluster.client()
+    for number in range(2000):
+        client.set(f"{{a}}{number}", number)
+    # The target's replica holds up the commit: it is to have everything first.
+    replica = next(node for node in cluster.nodes
+                   if node.info("replication").get("master_port") == target.port)
+    replica.signal(signal.SIGSTOP)
+    slot = client.keyslot("{a}")
+    try:
+        move(source, target, slot, slot)
+        assert client.get("{a}1") == "1" and client.set("{a}1", "new")
+        assert not any(key.startswith("{a}") for key in keys_of(target))
+        with pytest.raises(redis.ResponseError, match="MOVED|moved|[0-9]+ "):
+            target.call("GET", "{a}1")
+        assert source.call("CLUSTER", "CANCELSLOTMIGRATIONS") == "OK"
+        has_ended(source, "cancelled")
+    finally:
+        replica.signal(signal.SIGCONT)
+    assert client.get("{a}1") == "new"
+    eventually(lambda: target.call("CLUSTER", "COUNTKEYSINSLOT", slot) == 0, "the copy to be gone")
+    # Redis asks at the other end.
+    task = target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+    eventually(lambda: cluster.master_of("{a}") is target, "the slot to arrive", 60)
+    (status,) = target.call("CLUSTER", "MIGRATION", "STATUS", "ID", task)
+    assert dict(zip(status[::2], status[1::2]))["state"] == "completed"
+    assert client.get("{a}1") == "new" and len(keys_of(target)) == 2000
+
+
+def test_a_flush_at_the_target_takes_nothing_of_the_source(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    slot = source.call("CLUSTER", "KEYSLOT", "{a}")
+    source.client().mset({f"{{a}}{number}": "x" * 200 for number in range(3000)})
+    source.call("CONFIG", "SET", "slot-migration-bytes-per-second", "300kb")
+    move(source, target, slot, slot)
+    eventually(lambda: target.call("DBSIZE"), "a part of the copy")
+    target.call("FLUSHALL")
+    source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+    has_ended(source)
+    assert len(keys_of(target)) == 3000
+
+
+@pytest.mark.parametrize("victim", ["source", "target"])
+def test_a_master_that_dies_on_the_way_loses_nothing(cluster, victim):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    client = cluster.client()
+    for number in range(20_000):
+        client.set(f"{{a}}{number}", "x" * 100)
+    first, last = first_range(cluster, source)
+    move(source, target, first, last)
+    dying = source if victim == "source" else target
+    dying.kill()
+    dying.start()
+    cluster.wait_healthy()
+    # It arrived, or it is cleanly gone.
+    owner = cluster.master_of("{a}")
+    assert len(keys_of(owner)) >= 20_000
+    others = [node for node in cluster.nodes if node.call("ROLE")[0] == "master" and node is not owner]
+    eventually(lambda: not any(key.startswith("{a}") for other in others for key in keys_of(other)), "one copy")
+
+
+def test_what_cannot_be_moved(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    first, _ = first_range(cluster, target)
+    me, other = source.call("CLUSTER", "MYID"), target.call("CLUSTER", "MYID")
+    for why, words in [("there is no such slot", ["SLOTSRANGE", 0, 99999, "NODE", other]),
+                       ("no node", ["SLOTSRANGE", 0, 1, "NODE", "x" * 40]),
+                       ("it is there", ["SLOTSRANGE", first, first, "NODE", other]),
+                       ("no range", ["SLOTSRANGE", 1, "NODE", me])]:
+        with pytest.raises(redis.ResponseError):
+            source.call("CLUSTER", "MIGRATESLOTS", *words)
+            raise AssertionError(why)

@@ -1,0 +1,1 @@
+"""Commands on one node, and the matrices generated from the command table."""

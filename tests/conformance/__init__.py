@@ -1,0 +1,1 @@
+"""Random commands, compared with Redis, Valkey and Redis Stack."""

@@ -1,7 +1,0 @@
-"""A history checker on real processes: clients record operations while faults are combined with slot moves.
-
-    PYTHONPATH=tests .venv/bin/python -m consistency --seed 1 --duration 60
-
-`cluster` runs the processes, `client` routes requests, `workload` records them, `faults` injects the faults,
-`checks` finds violations in the record, and `runner` puts these together.
-"""

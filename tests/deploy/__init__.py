@@ -1,0 +1,1 @@
+"""Startup, configuration files, containers and the Helm chart."""

@@ -1,0 +1,127 @@
+"""The Helm chart: what it renders is valid, and wrong values are refused with the reason. `make test-chart` has what
+this needs, and plays a release's life, too (chart_life.py)."""
+
+import os
+import shlex
+import shutil
+import subprocess
+
+import pytest
+import yaml
+
+from support import harness
+from support.chart import CHART, SECRET, helm, merged, needs_helm, render
+from support.harness import ROOT
+from support.pages import blocks, commands
+
+FILES = CHART / "files"
+# Kinds that operators bring along have no schema among Kubernetes's own.
+FOREIGN = {"PodMonitor", "PrometheusRule"}
+
+
+SETTINGS = {
+    "as it comes": {},
+    "a group": {"mode": "group", "replicas": 2},
+    "with a service for the master": {"mode": "group", "masterService": {"enabled": True}},
+    "without a password": {"auth": {"enabled": False, "secretName": ""}},
+    "with TLS": {"tls": {"secretName": "certificates", "authClients": "optional"}},
+    "large": {"masters": 20, "replicas": 2, "sentinels": {"count": 5}, "storage": {"size": "1Ti", "className": "fast"}},
+    "a cache": {"settings": {"appendonly": False, "save": "", "maxmemory-policy": "allkeys-lru", "hz": 20}},
+    "watched": {"metrics": {"podMonitor": {"enabled": True, "labels": {"team": "data"}}, "rules": {"enabled": True}}},
+    "backed up": {"backup": {"store": "s3://bucket/prod", "follow": True, "secretName": "bucket"}},
+    "restored from a volume": {"restore": {"store": "/backups", "claimName": "old", "toTime": "2026-11-21T10:00:00Z"}},
+    "placed": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"key": "data", "operator": "Exists"}],
+               "affinity": {"nodeAffinity": {}}, "priorityClassName": "high", "podLabels": {"a": "b"},
+               "podAnnotations": {"c": "d"}, "image": {"pullSecrets": ["registry"], "tag": "1.2.3"}},
+    "without limits": {"resources": {"limits": None, "requests": None}},
+    "for those who come from Bitnami": yaml.safe_load((CHART / "examples/from-bitnami.yaml").read_text()),
+}
+
+
+@needs_helm
+@pytest.mark.parametrize("name", SETTINGS)
+def test_what_is_rendered_is_valid(name):
+    validate = pytest.importorskip("kubernetes_validate", reason="make test installs it")
+    status, out = helm("lint", "--strict", CHART, values=merged(SECRET, SETTINGS[name]))
+    assert status == 0, out
+    objects = render(SETTINGS[name])
+    for (kind, _), one in objects.items():
+        if kind not in FOREIGN:
+            for version in ("1.25", "1.34"):
+                validate.validate(one, version, strict=True)
+    # A setting that does not exist would end the start.
+    page = (ROOT / "docs/configuration.md").read_text().splitlines()
+    known = {line.split("`")[1] for line in page if line.startswith("| `")}
+    config = next(one["data"] for (kind, name), one in objects.items() if kind == "ConfigMap" and "-master" not in name)
+    lines = [line.split() for text in config.values() for line in text.splitlines() if line.strip()]
+    assert {words[0] for words in lines} <= known and all(len(words) > 1 for words in lines)
+
+
+@needs_helm
+@pytest.mark.parametrize("values, reason", [
+    ({"auth": {"secretName": ""}}, "auth.secretName is missing"),
+    ({"replicas": -1}, "'/replicas': minimum: got -1"),
+    ({"masters": 0}, "'/masters': minimum: got 0"),
+    ({"masters": "three"}, "'/masters': got string, want integer"),
+    ({"sentinels": {"count": 2}}, "'/sentinels/count': value must be one of 1, 3, 5, 7"),
+    ({"tls": {"secretName": "s", "authClients": "yes"}}, "'/tls/authClients'"),
+    ({"mode": "single"}, "'/mode': value must be one of"),
+    ({"replica": 1}, "additional properties 'replica' not allowed"),
+    ({"storage": {"size": "8"}}, "'/storage/size'"),
+    ({"settings": {"port": 7000}}, "settings.port: the chart sets this itself"),
+    ({"resources": {"limits": {"memory": "much"}}}, "'much' is no amount of memory"),
+    ({"masterService": {"enabled": True}}, "a cluster has many masters"),
+    ({"backup": {"store": "/backups"}}, "backup.claimName has to name"),
+    ({"restore": {"store": "/backups"}}, "restore.claimName has to name"),
+])
+def test_wrong_values_are_refused_with_the_reason(values, reason):
+    status, out = helm("template", "prod", CHART, values=merged(SECRET, values))
+    assert status != 0 and reason in out, out
+
+
+@needs_helm
+def test_another_number_of_pods_restarts_none():
+    def templates(*values):
+        return {key: one["spec"]["template"] for key, one in render(*values).items() if key[0] == "StatefulSet"}
+    assert templates() == templates({"masters": 9, "replicas": 3, "sentinels": {"count": 7}})
+    assert templates() != templates({"settings": {"hz": 20}})
+
+
+@needs_helm
+def test_maxmemory_follows_the_limit():
+    for limit, percent, want in [("1Gi", 70, 751619276), ("1.5Gi", 50, 805306368), ("2G", 100, 2000000000)]:
+        objects = render({"resources": {"limits": {"memory": limit}}, "maxmemoryPercent": percent})
+        assert f"maxmemory {want}\n" in objects["ConfigMap", "prod-slotward"]["data"]["slotward.conf"], limit
+
+
+def test_the_script_for_members_is_sound_and_the_alerts_are_those_of_everybody():
+    harness.need("shellcheck")
+    done = subprocess.run(["shellcheck", FILES / "members.sh"], text=True, capture_output=True)
+    assert done.returncode == 0, done.stdout
+    common = ROOT / "deploy/prometheus/rules.yml"
+    # A chart holds no files from outside its folder.
+    if common.exists() and os.environ.get("UPDATE"):
+        shutil.copy(common, FILES)
+    assert not common.exists() or common.read_text() == (FILES / "rules.yml").read_text(), "run this with UPDATE=1"
+
+
+@needs_helm
+def test_the_commands_of_the_page_fit_the_chart(tmp_path):
+    """Without a cluster: helm renders what it would install, and kubectl's lines name what there is."""
+    objects = render()
+    names = {name for _, name in objects} | {"slotward", "my-redis", "my-redis-kept"}
+    seen = set()
+    for _, language, lines in blocks("kubernetes"):
+        if language == "yaml":
+            (tmp_path / "values.yaml").write_text(yaml.safe_dump(merged(SECRET, yaml.safe_load("\n".join(lines)))))
+        for command, _ in commands(lines) if language == "sh" else []:
+            words = shlex.split(command)
+            seen.add((words[0], words[1]))
+            if words[0] == "helm" and words[1] in ("install", "upgrade"):
+                words = [str(tmp_path / "values.yaml") if word == "values.yaml" else word for word in words]
+                status, out = helm("template", *words[2:])
+                assert status == 0, f"{command}\n{out}"
+            elif words[0] == "kubectl":
+                named = [word.split(":")[0] for word in words[2:] if word.startswith(("prod-", "my-"))]
+                assert all(name in names or name.removesuffix("-0") in names for name in named), command
+    assert {("helm", "install"), ("helm", "upgrade"), ("kubectl", "exec")} <= seen

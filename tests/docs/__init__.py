@@ -1,0 +1,1 @@
+"""Generated pages are current, and the commands in the manual work."""

@@ -1,0 +1,151 @@
+"""The cluster under test: its processes, its topology and its health."""
+
+import json
+import subprocess
+from typing import NamedTuple
+
+from support import harness
+from support.harness import eventually
+
+FORMS = ("separate", "inside")
+ACKS = ("insync", "async")
+DISKS = {
+    "always": ("--save", "", "--appendonly", "yes", "--appendfsync", "always", "--insync-durable", "yes"),
+    "everysec": ("--save", "", "--appendonly", "yes", "--appendfsync", "everysec"),
+    "snapshots": ("--save", "5 1"),
+    "none": ("--save", ""),
+}
+# Stretches a move to about a second, so that faults hit it while keys are being copied.
+MOVE_RATE = "400kb"
+
+
+class Settings(NamedTuple):
+    form: str = "separate"
+    acks: str = "insync"
+    disk: str = "always"
+
+
+class Shard(NamedTuple):
+    master: harness.Process
+    replica: harness.Process
+    slot_count: int
+
+
+class Cluster:
+    """Shards of a master and a replica on loopback. As a context manager it starts and kills them."""
+
+    def __init__(self, folder, settings, shard_count=3):
+        self.folder = folder
+        self.settings = settings
+        self.shard_count = shard_count
+        self.sentinels = harness.sentinels(folder) if settings.form == "separate" else []
+        self.nodes = [self._node() for _ in range(2 * shard_count)]
+        self.processes = self.sentinels + self.nodes
+        self._by_address = {process.address: process for process in self.processes}
+        self._crashes = []
+        self._log_read = dict.fromkeys(self.processes, 0)
+
+    def _node(self):
+        form = (("--sentinels", harness.sentinel_list(self.sentinels)) if self.sentinels
+                else ("--cluster-port", harness.free_port()))
+        return harness.node(self.folder, "--cluster-enabled", "yes", "--enable-debug-command", "yes",
+                            "--slot-migration-bytes-per-second", MOVE_RATE,
+                            "--write-acks", self.settings.acks, *DISKS[self.settings.disk], *form)
+
+    def __enter__(self):
+        try:
+            for process in self.processes:
+                process.start(wait=False)
+            for process in self.processes:
+                process.wait_ready()
+            status, _, errors = harness.run_binary("cluster", "form", "--masters", self.shard_count,
+                                                   *(node.address for node in self.nodes))
+            assert status == 0, errors
+            self.wait_healthy()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        for process in self.processes:
+            process.kill()
+
+    def status(self):
+        node = next(node for node in self.nodes if node.alive())
+        try:
+            _, output, errors = harness.run_binary("cluster", "status", "--json", "--cluster", node.address,
+                                                   timeout_s=20)
+        except subprocess.TimeoutExpired as error:
+            raise AssertionError("cluster status timed out") from error
+        assert output.startswith("{"), f"cluster status: {errors}"
+        return json.loads(output)
+
+    def leader(self):
+        """The process that holds the sentinels' leader: a sentinel, or a node with one inside."""
+        return eventually(lambda: self._by_address[self.status()["leader"]], "a leader of the sentinels")
+
+    def healthy(self):
+        """The shards, if every process is up, no slot is moving and every replica could take over."""
+        status = self.status()
+        assert status["slots_assigned"] == 16384, f"{status['slots_assigned']} slots are assigned"
+        assert not status["moves"], f"open moves: {status['moves']}"
+        shards = [self._healthy_shard(shard) for shard in sorted(status["shards"], key=lambda shard: shard["id"])]
+        assert len(shards) == self.shard_count, f"{len(shards)} shards"
+        for sentinel in self.sentinels:
+            assert sentinel.call("PING", socket_timeout=2)
+        return shards
+
+    def _healthy_shard(self, shard):
+        assert shard["state"] == "ok", f"{shard['name']} is {shard['state']}"
+        roles = {}
+        for member in shard["members"]:
+            assert member["state"] == "online", f"{member['address']} is {member['state']}"
+            assert member["promotable"], f"{member['address']} is not in sync"
+            roles[member["role"]] = self._by_address[member["address"]]
+        master, replica = roles["master"], roles["replica"]
+        assert _replication(master)["role"] == "master", f"{master.address} is not master yet"
+        link = _replication(replica)
+        assert (link["master_port"], link["master_link_status"]) == (master.port, "up"), f"{replica.address}: {link}"
+        for node in master, replica:
+            state = node.call("CLUSTER INFO", socket_timeout=2)["cluster_state"]
+            assert state == "ok", f"{node.address} reports cluster_state:{state}"
+        return Shard(master, replica, shard["slots_count"])
+
+    def wait_healthy(self, timeout_s=harness.DEADLINE_S):
+        """Returns the shards once they are healthy and each replica has all writes acknowledged before the call."""
+        def replicated():
+            self._restart_crashed()
+            shards = self.healthy()
+            for master, replica, _ in shards:
+                offset = _replication(master)["master_repl_offset"]
+                eventually(lambda: _replication(replica)["slave_repl_offset"] >= offset,
+                           f"{replica.address} to catch up", 2)
+            return shards
+        return eventually(replicated, "a healthy cluster", timeout_s)
+
+    def _restart_crashed(self):
+        """Faults restart what they stop, so a process that is down here has exited by itself."""
+        for process in self.processes:
+            if not process.alive():
+                self.record_crash(process)
+                process.start(wait=False)
+
+    def record_crash(self, process):
+        last_line = process.log.rstrip().rpartition("\n")[2]
+        self._crashes.append(f"{process.address} exited with {process.process.returncode}: {last_line}")
+
+    def take_crashes(self):
+        """The unexpected exits and the panics since the last call."""
+        self._restart_crashed()
+        crashes, self._crashes = self._crashes, []
+        for process in self.processes:
+            log = process.log
+            crashes += [f"{process.address}: {line}" for line in log[self._log_read[process]:].splitlines()
+                        if "panicked at" in line]
+            self._log_read[process] = len(log)
+        return crashes
+
+
+def _replication(node):
+    return node.call("INFO", "replication", socket_timeout=2)

@@ -1,0 +1,96 @@
+"""A rolling upgrade under writes, from the binary that OLD names: `make test-upgrade OLD=path`."""
+
+import json
+import os
+import threading
+
+import pytest
+import redis
+
+from support import harness
+from support.harness import eventually, run_binary
+from support.secured import Secured, grpc_answers, passwords
+
+
+class Writer(threading.Thread):
+    """Writes one key after the other, and remembers which were acknowledged."""
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.cluster, self.acknowledged, self.done = cluster, [], threading.Event()
+        self.failures = []
+
+    def run(self):
+        client, number = self.cluster.client(), 0
+        while not self.done.wait(0.002):
+            number += 1
+            try:
+                client.set(f"key{number}", number)
+                self.acknowledged.append(number)
+            except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
+                self.failures.append(error)
+
+
+def features(cluster):
+    return [json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS")).get("features") for sentinel in cluster.sentinels]
+
+
+@pytest.mark.parametrize("sentinels_first", [True, False])
+def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_first):
+    options = ["--appendonly", "yes", "--write-acks", "insync"]
+    cluster = harness.Cluster(folder, options=options)
+    order = cluster.sentinels + cluster.nodes if sentinels_first else cluster.nodes + cluster.sentinels
+    for process in order:
+        process.command[0] = os.environ["OLD"]
+    try:
+        cluster.start().create()
+        writer = Writer(cluster)
+        writer.start()
+        for step, process in enumerate(order):
+            assert all(names in (None, []) for names in features(cluster)) or all(
+                sentinel.command[0] == str(harness.BINARY) for sentinel in cluster.sentinels)
+            process.stop()
+            process.command[0] = str(harness.BINARY)
+            process.start()
+            cluster.wait_healthy()
+            # Users long enough for a delta, and a slot move, with every mix of versions.
+            cluster.nodes[0].call("ACL", "SETUSER", f"user{step}", *(f"~pattern{n}:*" for n in range(100)))
+            first, second = cluster.master_of("{b}"), cluster.master_of("{c}")
+            status, out, err = run_binary("cluster", "reshard", "--to", second.address, "--ranges", step,
+                                          "--cluster", first.address)
+            assert status == 0, out + err
+        eventually(lambda: all(features(cluster)), "the features to be negotiated")
+        writer.done.set()
+        writer.join()
+        client = cluster.client()
+        assert len(writer.acknowledged) > 500
+        assert [n for n in writer.acknowledged if client.get(f"key{n}") != str(n)] == []
+        print(f"{len(writer.acknowledged)} acknowledged writes, none lost")
+    finally:
+        cluster.kill()
+        harness.assert_no_panic(order)
+
+
+@pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
+def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, sentinels, nodes_first):
+    with Secured(folder, "pw", ("--appendonly", "yes"), sentinels) as cluster:
+        for process in cluster.processes:
+            process.command[0] = os.environ["OLD"]
+        cluster.start().tool("password", "--new-pass", "pw")
+        seeds = [redis.cluster.ClusterNode(harness.HOST, node.port) for node in cluster.nodes]
+        cluster.client = lambda: redis.RedisCluster(startup_nodes=seeds, password="pw", decode_responses=True)
+        (writer := Writer(cluster)).start()
+        for process in cluster.processes[::-1 if nodes_first else 1]:
+            assert all(map(grpc_answers, cluster.grpc_ports))
+            process.stop()
+            process.command[0] = str(harness.BINARY)
+            process.start()
+            cluster.wait_healthy()
+        cluster.wait_enforced().reconnect_replicas()
+        writer.done.set()
+        writer.join()
+        assert not any(map(grpc_answers, cluster.grpc_ports))
+        client = cluster.client()
+        assert writer.failures == [] and len(writer.acknowledged) > 100
+        assert [n for n in writer.acknowledged if client.get(f"key{n}") != str(n)] == []
+        print(f"{len(writer.acknowledged)} requests, none failed")

@@ -1,0 +1,1 @@
+"""Snapshots, the AOF, and the files of released versions."""

@@ -1,0 +1,1 @@
+"""Users, TLS, member authentication and secrets."""

@@ -1,0 +1,1 @@
+"""Sentinels and groups without slots."""

@@ -1,0 +1,1 @@
+"""Processes, clients, mocks and namespaces for the tests."""

@@ -1,0 +1,87 @@
+"""A value of every type and encoding, and the reads that describe it."""
+
+import collections
+import random
+
+from support.command_table import Client, parse, rows, scripts, split
+from support.resp import Error
+
+TAG, SLOT = b"{b}", 3300
+LATER = 33177117420000
+# Replies that depend on time, chance or the layout in memory.
+VOLATILE = ("ttl", "pttl", "httl", "hpttl", "object|", "json.debug", "dump", "hscan", "sscan", "zscan", "hrandfield",
+            "srandmember", "zrandmember", "vrandmember", "arinfo", "pfdebug")
+VOLATILE_FIELDS = {b"idle", b"inactive", b"seen-time", b"active-time", b"memoryUsage", b"Memory usage", b"vset-uid"}
+
+
+def large_values():
+    """Each type in its large encodings, with all state that belongs to it."""
+    draw = random.Random(1)
+
+    def many(form, count=600):
+        return " ".join(form.format(n=n, x=draw.gauss(0, 100)) for n in range(count))
+
+    yield from [
+        "SETRANGE string 900000 x", f"RPUSH list {many('item{n}', 3000)} {'x' * 9000}", f"SADD set {many('m{n}')}",
+        f"SADD integers {many('{n}', 100)}", f"ZADD zset {many('{x} m{n}')} inf top -inf bottom 5e-324 tiny",
+        f"HSET hash {many('f{n} {x}')}", f"HPEXPIREAT hash {LATER} FIELDS 2 f1 f2", f"PEXPIREAT hash {LATER + 1}",
+        f"PFADD hll {many('{x}', 3000)}", f"ARSET array 5000 {many('{x}')} text 007 -0 1.0",
+        "BF.RESERVE wide 0.01 2000000", "BF.ADD wide 1", f"BF.MADD bloom {many('{n}')}",
+        f"CF.INSERT cuckoo CAPACITY 200 ITEMS {many('{n}')}", "CF.DEL cuckoo 1",
+        "CMS.INITBYDIM cms 50 3", f"CMS.INCRBY cms {many('{n} {n}')}",
+        "TOPK.RESERVE topk 5", f"TOPK.ADD topk {many('{x:.0f}')}",
+        "TDIGEST.CREATE digest", f"TDIGEST.ADD digest {many('{x}', 1000)}",
+        f"JSON.SET json $ '[{many('{x},')} 1.0, -0.0, 1e300, 5e-324, 18446744073709551615]'",
+        "TS.CREATE raw CHUNK_SIZE 48 LABELS a b", "XGROUP CREATE stream g 0 MKSTREAM",
+    ]
+    for kind in ("sum", "avg", "twa", "first", "last", "range", "std.s", "count"):
+        yield from [f"TS.CREATE {kind}", f"TS.CREATERULE raw {kind} AGGREGATION {kind} 70"]
+    for n in range(1, 150):
+        yield from [f"TS.ADD raw {n} {draw.random()}", f"XADD stream {n}-1 f{n % 3} {n}",
+                    f"VADD vectors VALUES 2 {many('{x}', 2)} e{n}", f"FT.SUGADD words w{n} {n / 7} PAYLOAD p"]
+    yield from ["XREADGROUP GROUP g c COUNT 20 STREAMS stream >", "XACK stream g 2-1", "XDEL stream 3-1",
+                "XGROUP CREATECONSUMER stream g unused", "VREM vectors e7", "TS.DEL raw 5 9"]
+
+
+def fill(client):
+    """Stores the values of all rows' scripts and the large ones. Returns the reads that fit them."""
+    reads, by_type = [], collections.defaultdict(dict)
+    for script in scripts(TAG + b"%d:"):
+        # Snapshots do not hold idempotency state (docs/compatibility.md).
+        if any(word.startswith((b"IDMP", b"XIDMP")) for command in script for word in command.words):
+            continue
+        for command in script:
+            reply, row = client.run(command), command.row
+            is_stable = not row.name.startswith(VOLATILE) and not {b"BLOCK", b"IDLE"} & {*command.words}
+            if "readonly" in row.flags and command.keys and is_stable and not isinstance(reply, Error):
+                reads.append(command)
+                by_type[client.call("TYPE", command.keys[0])][repr(command.with_keys(lambda _: b""))] = command
+    for key in client.call("KEYS", "*"):
+        client.call("PEXPIREAT", key, LATER, "XX")
+        if isinstance(names := client.call("HKEYS", key), list) and names:
+            client.call("HPEXPIREAT", key, LATER, "XX", "FIELDS", len(names), *names)
+    for line in large_values():
+        client.check(*parse(client, rows(), split(line)).with_keys(lambda key: TAG + b"large:" + key).words)
+    for key in client.call("KEYS", TAG + b"large:*"):
+        kind = by_type[client.call("TYPE", key)]
+        reads += [command.with_keys(lambda _: key) for command in kind.values() if command.row.name != "lcs"]
+    types = [{client.call("TYPE", key) for key in client.call("KEYS", pattern)} for pattern in ("*", TAG + b"large:*")]
+    assert types[0] == types[1], "a type has no large value"
+    return reads
+
+
+def masked(reply, fields):
+    if not isinstance(reply, list):
+        return reply
+    return [None if isinstance(name, bytes) and bytes(name) in fields else masked(item, fields)
+            for name, item in zip([None, *reply], reply)]
+
+
+def answers(node, reads, fields):
+    for command, reply in zip(reads, Client(node).pipeline([command.words for command in reads])):
+        is_unordered = "nondeterministic_output_order" in command.row.tips or command.row.name == "sort_ro"
+        if isinstance(reply, list) and is_unordered:
+            reply = sorted(reply, key=repr)
+        if isinstance(reply, list) and command.row.name == "xpending" and len(command.words) > 3:
+            reply = [(entry, owner, deliveries) for entry, owner, _idle, deliveries in reply]
+        yield masked(reply, fields)
