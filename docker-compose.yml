@@ -3,7 +3,7 @@
 #   docker compose up -d               builds the image, starts all, forms the cluster
 #   redis-cli -c -p 7000               from this machine
 #   docker compose exec node1 redis-cli -c -h node1 -p 7000       from inside
-#   curl http://127.0.0.1:9121/metrics                            how it is (docs/monitoring.md)
+#   curl http://127.0.0.1:9121/metrics                            how it is (docs/operate/monitoring.md)
 #
 # One master, two replicas and three sentinels, as Redis Sentinel has it, besides or instead:
 #
@@ -15,13 +15,13 @@
 # names, and is told 127.0.0.1 instead (announce-to); so a node listens inside on the port that is
 # published. Ports are published on this machine's loopback only, since no password is set.
 #
-# Prometheus, Grafana, dashboards and alerts (docs/monitoring.md):
+# Prometheus, Grafana, dashboards and alerts (docs/operate/monitoring.md):
 #
 #   docker compose --profile monitoring up -d          http://127.0.0.1:3000 and http://127.0.0.1:9090
 #
 # Backups of the cluster, into a volume: docker compose --profile backup up -d
 #
-# docs/drills.md says what to try.
+# docs/operate/drills.md says what to try.
 
 x-service: &service
   # Built once; the other services find it in the cache.
@@ -29,7 +29,7 @@ x-service: &service
   build: &build
     context: .
     args:
-      # `yes` takes three times as long, for a binary that needs less processor time (docs/docker.md).
+      # `yes` takes three times as long, for a binary that needs less processor time (docs/deploy/docker.md).
       OPTIMISE: ${OPTIMISE:-no}
   restart: unless-stopped
   # A master hands over before it ends.
@@ -207,7 +207,7 @@ services:
     ports: ["127.0.0.1:26481:26379"]
     volumes: ["sentinel-3:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
-  # A new backup every day, and until then all that follows: any second of the last week can be restored (docs/backup.md).
+  # A new backup every day, and until then all that follows: any second of the last week can be restored (docs/operate/backup.md).
   backup:
     image: slotward
     build: .

@@ -1,4 +1,4 @@
-# For the profile `monitoring` of docker-compose.yml; docs/monitoring.md has it for other places.
+# For the profile `monitoring` of docker-compose.yml; docs/operate/monitoring.md has it for other places.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -127,7 +127,7 @@ tests:
           - exp_labels: {shard: "1", severity: warning}
             exp_annotations:
               summary: A failover of 1 lost 4kiB of writes.
-              description: docs/monitoring.md#slotwardwriteslost
+              description: docs/operate/monitoring.md#slotwardwriteslost
       - {eval_time: 30m, alertname: SlotwardWritesLost, exp_alerts: []}
 
   - name: a master changes again and again

@@ -1,4 +1,4 @@
-"""The commands of docs/recovery.md, each run in the situation that its section describes."""
+"""The commands of docs/operate/recovery.md, each run in the situation that its section describes."""
 
 import json
 import re

@@ -131,7 +131,7 @@ def attributes(reply):
 
 # Differences that are known and meant: (peers, command, are these replies it, why). "SETBIT … OBJECT" is an
 # OBJECT of a key that a SETBIT was about before. The reasons are the lines of "Replies that differ" in
-# docs/compatibility.md.
+# docs/reference/compatibility.md.
 EXPLAINED = [
     (("redis-7.0", "valkey-9.1"), "BITCOUNT",
      lambda ours, theirs: isinstance(ours, Error),

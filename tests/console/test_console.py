@@ -18,7 +18,7 @@ VIEWS = ["topology", "live", "timeline", "slots", "keys", "keys?key=user:1", "ke
          "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node"]
 # Colours and widths are the same everywhere: these views have all that is made of them.
 SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users"]
-# Those of docs/console.md.
+# Those of docs/operate/console.md.
 PICTURES = {"topology": "topology", "keys": "keys?pattern=user&key=user:1", "timeline": "timeline"}
 
 
@@ -203,7 +203,7 @@ def test_a_master_dies_and_its_replacement_is_on_the_timeline(console, cluster, 
 
 def test_pictures_for_the_manual(console, chromium, tmp_path):
     """They are of this cluster after its failover. `UPDATE=1` puts them into docs/."""
-    folder = ROOT / "docs" if "UPDATE" in os.environ else tmp_path
+    folder = ROOT / "docs/images" if "UPDATE" in os.environ else tmp_path
     with chromium.page(width=1120, height=640) as page:
         for name, view in PICTURES.items():
             show(page, console, view)

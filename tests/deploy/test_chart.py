@@ -50,7 +50,7 @@ def test_what_is_rendered_is_valid(name):
             for version in ("1.25", "1.34"):
                 validate.validate(one, version, strict=True)
     # A setting that does not exist would end the start.
-    page = (ROOT / "docs/configuration.md").read_text().splitlines()
+    page = (ROOT / "docs/reference/configuration.md").read_text().splitlines()
     known = {line.split("`")[1] for line in page if line.startswith("| `")}
     config = next(one["data"] for (kind, name), one in objects.items() if kind == "ConfigMap" and "-master" not in name)
     lines = [line.split() for text in config.values() for line in text.splitlines() if line.strip()]

@@ -19,7 +19,7 @@ from support.harness import ROOT
 
 SCRIPTS = ROOT / "deploy/docker"
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
-SETTINGS = set(re.findall(r"^\| `([\w.-]+)`", (ROOT / "docs/configuration.md").read_text(), re.M))
+SETTINGS = set(re.findall(r"^\| `([\w.-]+)`", (ROOT / "docs/reference/configuration.md").read_text(), re.M))
 
 
 def linted(*command):

@@ -1,4 +1,4 @@
-"""docs/commands.md is what a node says about its commands; `UPDATE=1` writes it again. The page of
+"""docs/reference/commands.md is what a node says about its commands; `UPDATE=1` writes it again. The page of
 compatibility names what the comparison with real servers passes over."""
 
 import os
@@ -6,7 +6,7 @@ import os
 from support.harness import ROOT
 from support.resp import Connection
 
-PAGE = ROOT / "docs/commands.md"
+PAGE = ROOT / "docs/reference/commands.md"
 INTRODUCTION = """\
 <!-- Made from COMMAND DOCS of a running node by `cargo xtask docs`. Do not edit. -->
 
@@ -88,5 +88,5 @@ def test_the_page_of_commands_is_fresh(shared_node):
 
 def test_every_explained_difference_is_on_the_page_of_compatibility():
     from conformance.runner import EXPLAINED
-    page = (ROOT / "docs/compatibility.md").read_text()
+    page = (ROOT / "docs/reference/compatibility.md").read_text()
     assert [why for *_, why in EXPLAINED if f"- {why}\n" not in page] == []

@@ -1,4 +1,4 @@
-"""The packages in a fresh Debian that has booted, and docs/install.md as it stands. `make test-packages` runs this: it
+"""The packages in a fresh Debian that has booted, and docs/start/install.md as it stands. `make test-packages` runs this: it
 needs root and debootstrap."""
 
 import os

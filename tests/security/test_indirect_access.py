@@ -27,7 +27,7 @@ LINES = {
                      "SLOTWARD ASK drop-documents 0 0-16383 0 idx plain"],
     "ts.add": ["TS.ADD own:ts 5 1", "TS.ADD own:ts 50 1"],
 }
-# As in Redis, these follow the rights to the command alone (docs/security.md).
+# As in Redis, these follow the rights to the command alone (docs/operate/security.md).
 WHOLE_DATABASE = {"flushall", "flushdb", "swapdb"}
 USERS = {
     "other keys": "~own:* +@all", "the prefix itself": "~own:* ~their: ~ +@all", "other database": "~* +@all db=1",
@@ -72,7 +72,7 @@ def test_a_rule_needs_the_right_to_read_its_source(start_node):
 
 
 def test_the_documented_users_work_with_a_cluster_client(cluster):
-    for line in re.findall(r"^ACL SETUSER .*", (harness.ROOT / "docs/security.md").read_text(), re.M):
+    for line in re.findall(r"^ACL SETUSER .*", (harness.ROOT / "docs/operate/security.md").read_text(), re.M):
         Client(cluster.nodes[0]).check(*split(line))
     harness.eventually(lambda: all(node.call("ACL", "GETUSER", "reports") for node in cluster.nodes), "the users")
     app = cluster.client(username="app", password="PASSWORD")

@@ -47,7 +47,7 @@ def fill(client):
     """Stores the values of all rows' scripts and the large ones. Returns the reads that fit them."""
     reads, by_type = [], collections.defaultdict(dict)
     for script in scripts(TAG + b"%d:"):
-        # Snapshots do not hold idempotency state (docs/compatibility.md).
+        # Snapshots do not hold idempotency state (docs/reference/compatibility.md).
         if any(word.startswith((b"IDMP", b"XIDMP")) for command in script for word in command.words):
             continue
         for command in script:

@@ -40,8 +40,8 @@ class Masters(list):
 
 
 def documented_user(node, name):
-    """Creates the user of docs/backup.md. Returns the options to log in as it."""
-    page = (harness.ROOT / "docs/backup.md").read_text()
+    """Creates the user of docs/operate/backup.md. Returns the options to log in as it."""
+    page = (harness.ROOT / "docs/operate/backup.md").read_text()
     Client(node).check(*re.search(rf"^ACL SETUSER {name} .*(\n  .*)*", page, re.M)[0].split())
     time.sleep(0.5)
     return "--user", name, "--pass", "PASSWORD"

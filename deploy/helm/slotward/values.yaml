@@ -1,4 +1,4 @@
-# docs/kubernetes.md leads through these. values.schema.json refuses what makes no sense.
+# docs/deploy/kubernetes.md leads through these. values.schema.json refuses what makes no sense.
 
 # cluster: shards share the keys; clients speak the cluster protocol.
 # group:   one master and its replicas; clients ask the sentinels who is master (mymaster).
@@ -23,7 +23,7 @@ tls:
   # Whether a certificate that a client shows is looked at: no, optional. Nobody has to show one: Kubernetes's probes cannot.
   authClients: "no"
 
-# Settings of the nodes (docs/configuration.md). A change restarts the nodes one by one; for a change without a restart use
+# Settings of the nodes (docs/reference/configuration.md). A change restarts the nodes one by one; for a change without a restart use
 # `slotward cluster config`.
 settings:
   appendonly: "yes"
@@ -37,7 +37,7 @@ resources:
   limits: {memory: 1Gi}
 
 storage:
-  # Volumes may grow (docs/kubernetes.md); they stay when the release is deleted.
+  # Volumes may grow (docs/deploy/kubernetes.md); they stay when the release is deleted.
   size: 8Gi
   # Empty: the cluster's default.
   className: ""

@@ -1,5 +1,5 @@
 /**
- * What the back end answers: docs/console.md says which request gives which.
+ * What the back end answers: docs/operate/console.md says which request gives which.
  *
  * @typedef {string | {base64: string}} Bytes  Text where it is UTF-8.
  * @typedef {{user: string?, readOnly: boolean, loginNeeded: boolean, version: string, product: string}} Session

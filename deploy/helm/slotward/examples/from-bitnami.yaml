@@ -1,5 +1,5 @@
 # For those who come from Bitnami's chart `redis`, with the same name of the release: clients find the service
-# RELEASE-redis (ports 6379 and 26379) and the Secret's key redis-password as before. docs/kubernetes.md says more.
+# RELEASE-redis (ports 6379 and 26379) and the Secret's key redis-password as before. docs/deploy/kubernetes.md says more.
 #
 #   helm install RELEASE deploy/helm/slotward -f deploy/helm/slotward/examples/from-bitnami.yaml \
 #     --set auth.secretName=…

@@ -1,4 +1,4 @@
-# Alerts for Slotward. docs/monitoring.md says of each what it means and what to do.
+# Alerts for Slotward. docs/operate/monitoring.md says of each what it means and what to do.
 #
 # Several clusters under one Prometheus: give each a label `cluster`. Without it, all count as one.
 # `make test-rules` runs tests.yml: a healthy cluster is silent, and each alert has a story.
@@ -11,7 +11,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer."
-          description: "docs/monitoring.md#slotwardnodedown"
+          description: "docs/operate/monitoring.md#slotwardnodedown"
 
       - alert: SlotwardShardDown
         expr: max by (cluster, shard) (slotward_shard_serving) == 0
@@ -19,7 +19,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No master serves the shard {{ $labels.shard }}."
-          description: "docs/monitoring.md#slotwardsharddown"
+          description: "docs/operate/monitoring.md#slotwardsharddown"
 
       - alert: SlotwardShardUnprotected
         # A shard that is meant to have no replicas has none to lose.
@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The shard {{ $labels.shard }} has no replica that could take over."
-          description: "docs/monitoring.md#slotwardshardunprotected"
+          description: "docs/operate/monitoring.md#slotwardshardunprotected"
 
       - alert: SlotwardNoLeader
         expr: max by (cluster) (slotward_sentinel_has_leader) == 0
@@ -38,7 +38,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The sentinels have no leader: nobody would replace a lost master."
-          description: "docs/monitoring.md#slotwardnoleader"
+          description: "docs/operate/monitoring.md#slotwardnoleader"
 
       - alert: SlotwardClusterDown
         expr: max by (cluster) (redis_cluster_state) == 0
@@ -46,21 +46,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster refuses commands: some slots are served by nobody."
-          description: "docs/monitoring.md#slotwardclusterdown"
+          description: "docs/operate/monitoring.md#slotwardclusterdown"
 
       - alert: SlotwardWritesLost
         expr: max by (cluster, shard) (increase(slotward_failover_lost_bytes_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "A failover of {{ $labels.shard }} lost {{ $value | humanize1024 }}B of writes."
-          description: "docs/monitoring.md#slotwardwriteslost"
+          description: "docs/operate/monitoring.md#slotwardwriteslost"
 
       - alert: SlotwardFlapping
         expr: max by (cluster, shard) (changes(slotward_shard_epoch[30m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "The master of {{ $labels.shard }} has changed {{ $value }} times in half an hour."
-          description: "docs/monitoring.md#slotwardflapping"
+          description: "docs/operate/monitoring.md#slotwardflapping"
 
       - alert: SlotwardReplicaLinkDown
         expr: redis_master_link_up == 0
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The replica {{ $labels.instance }} does not hear its master."
-          description: "docs/monitoring.md#slotwardreplicalinkdown"
+          description: "docs/operate/monitoring.md#slotwardreplicalinkdown"
 
       - alert: SlotwardReplicaLags
         # One whose link is down has an alert of its own.
@@ -79,7 +79,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The data of the replica {{ $labels.instance }} are {{ $value | humanizeDuration }} old."
-          description: "docs/monitoring.md#slotwardreplicalags"
+          description: "docs/operate/monitoring.md#slotwardreplicalags"
 
       - alert: SlotwardMemoryNearLimit
         # A cache that evicts is always near its limit.
@@ -90,7 +90,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory."
-          description: "docs/monitoring.md#slotwardmemorynearlimit"
+          description: "docs/operate/monitoring.md#slotwardmemorynearlimit"
 
       - alert: SlotwardWritesRefused
         expr: >-
@@ -99,14 +99,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses commands with {{ $labels.err }}."
-          description: "docs/monitoring.md#slotwardwritesrefused"
+          description: "docs/operate/monitoring.md#slotwardwritesrefused"
 
       - alert: SlotwardConnectionsRefused
         expr: increase(redis_rejected_connections_total[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections."
-          description: "docs/monitoring.md#slotwardconnectionsrefused"
+          description: "docs/operate/monitoring.md#slotwardconnectionsrefused"
 
       - alert: SlotwardClientsNearLimit
         expr: redis_connected_clients / redis_config_maxclients > 0.9
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the clients that it accepts."
-          description: "docs/monitoring.md#slotwardclientsnearlimit"
+          description: "docs/operate/monitoring.md#slotwardclientsnearlimit"
 
       - alert: SlotwardDiskFails
         expr: >-
@@ -124,21 +124,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its data to disk."
-          description: "docs/monitoring.md#slotwarddiskfails"
+          description: "docs/operate/monitoring.md#slotwarddiskfails"
 
       - alert: SlotwardBackupOld
         expr: time() - max by (cluster) (slotward_backup_last_success_timestamp_seconds) > 129600
         labels: {severity: warning}
         annotations:
           summary: "The last backup succeeded {{ $value | humanizeDuration }} ago."
-          description: "docs/monitoring.md#slotwardbackupold"
+          description: "docs/operate/monitoring.md#slotwardbackupold"
 
       - alert: SlotwardSlotMoveStuck
         expr: max by (cluster) (slotward_slot_move_age_seconds) > 3600
         labels: {severity: warning}
         annotations:
           summary: "Slots have been moving for {{ $value | humanizeDuration }}."
-          description: "docs/monitoring.md#slotwardslotmovestuck"
+          description: "docs/operate/monitoring.md#slotwardslotmovestuck"
 
       - alert: SlotwardSlow
         expr: >-
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One command in a hundred takes longer than 10 ms on {{ $labels.instance }}."
-          description: "docs/monitoring.md#slotwardslow"
+          description: "docs/operate/monitoring.md#slotwardslow"
 
       - alert: SlotwardCertificateEnds
         expr: >-
@@ -156,4 +156,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-          description: "docs/monitoring.md#slotwardcertificateends"
+          description: "docs/operate/monitoring.md#slotwardcertificateends"
