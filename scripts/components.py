@@ -11,6 +11,10 @@ import json
 import pathlib
 import subprocess
 import sys
+from collections.abc import Iterator
+from typing import Any
+
+Json = dict[str, Any]
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PROGRAM = "slotward"
@@ -20,12 +24,12 @@ TEXTS = ("LICENSE", "LICENCE", "COPYING", "NOTICE", "COPYRIGHT", "UNLICENSE")
 PAGE = ROOT / "crates/console"
 
 
-def cargo(*arguments):
+def cargo(*arguments: str) -> str:
     done = subprocess.run(["cargo", *arguments], cwd=ROOT, text=True, stdout=subprocess.PIPE, check=True)
     return done.stdout
 
 
-def linked(target):
+def linked(target: str) -> Json:
     """The packages whose code is in the program, by id."""
     metadata = json.loads(cargo("metadata", "--locked", "--format-version", "1", "--filter-platform", target))
     packages = {package["id"]: package for package in metadata["packages"]}
@@ -45,23 +49,23 @@ def linked(target):
     return found
 
 
-def is_linked(dependency, package):
+def is_linked(dependency: Json, package: Json) -> bool:
     """Sources in C come as crates that only the build needs; by custom their names end in `-src`. Of mlua's two
     interpreters we choose the other one."""
     is_c = package["name"].endswith("-src") and package["name"] != "luajit-src"
     return is_c or any(kind["kind"] is None for kind in dependency["dep_kinds"])
 
 
-def is_macro(package):
+def is_macro(package: Json) -> bool:
     return any("proc-macro" in target["kind"] for target in package["targets"])
 
 
-def name_of(package):
+def name_of(package: Json) -> str:
     """A package URL, by which scanners know it."""
     return f"pkg:cargo/{package['name']}@{package['version'].replace('+', '%2B')}"
 
 
-def page_libraries():
+def page_libraries() -> Iterator[Json]:
     """What the console's page brings along, as npm names it, each with its licence's text."""
     locked = json.loads((PAGE / "package-lock.json").read_text())["packages"]
     for path in sorted((PAGE / "page/vendor").glob("*.LICENSE")):
@@ -69,13 +73,13 @@ def page_libraries():
         yield {"name": path.stem, "version": entry["version"], "license": entry["license"], "text": path.read_text()}
 
 
-def page_component(library):
+def page_component(library: Json) -> Json:
     name = f"pkg:npm/{library['name']}@{library['version']}"
     return {"type": "library", "bom-ref": name, "name": library["name"], "version": library["version"],
             "licenses": [{"expression": library["license"]}], "purl": name}
 
 
-def component(package, kind):
+def component(package: Json, kind: str) -> Json:
     about = {"type": kind, "bom-ref": name_of(package), "name": package["name"], "version": package["version"]}
     if package["license"]:
         # Old manifests separate a choice by a slash.
@@ -85,7 +89,7 @@ def component(package, kind):
     return about
 
 
-def sbom(crates):
+def sbom(crates: Json) -> Json:
     program = next(entry["package"] for entry in crates.values() if entry["package"]["name"] == PROGRAM)
     others = sorted((entry["package"] for entry in crates.values() if entry["package"] is not program), key=name_of)
     return {
@@ -101,9 +105,9 @@ def sbom(crates):
     }
 
 
-def licences(crates):
+def licences(crates: Json) -> str:
     """Each text once, below the names of those that have it."""
-    owners = {}
+    owners: dict[str, set[str]] = {}
     for entry in crates.values():
         package = entry["package"]
         if package["source"] is None:
@@ -123,7 +127,7 @@ def licences(crates):
     return f"\n{'-' * 100}\n\n".join(sorted(parts))
 
 
-def main():
+def main() -> None:
     folder = pathlib.Path(sys.argv[1])
     host = next(line.split()[1] for line in subprocess.run(
         ["rustc", "-vV"], text=True, capture_output=True, check=True).stdout.splitlines() if line.startswith("host:"))

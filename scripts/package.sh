@@ -45,7 +45,7 @@ mkdir "$work/man"
 "$binary" man-pages "$work/man"
 for page in "$work"/man/*; do
     gzip -9n "$page"
-    put 644 "$page.gz" "/usr/share/man/man1/${page#./}.gz"
+    put 644 "$page.gz" "/usr/share/man/man1/$(basename "$page").gz"
 done
 completion() { "$binary" completions "$1" >"$work/script" && put 644 "$work/script" "$2"; }
 completion bash /usr/share/bash-completion/completions/slotward
@@ -59,7 +59,7 @@ put 644 deploy/systemd/sysusers.conf /usr/lib/sysusers.d/slotward.conf
 put 644 deploy/package/slotward.conf /etc/slotward/slotward.conf
 put 644 deploy/package/sentinel.conf /etc/slotward/sentinel.conf
 put 644 deploy/package/logrotate /etc/logrotate.d/slotward
-for page in docs/*/* ./*.md; do put 644 "$page" "/usr/share/doc/slotward/$(basename "$page")"; done
+for page in docs/*/* ./*.md; do put 644 "$page" "/usr/share/doc/slotward/${page#./}"; done
 python3 scripts/components.py "$work"
 gzip -9n "$work/THIRD-PARTY-LICENSES"
 put 644 "$work/THIRD-PARTY-LICENSES.gz" /usr/share/doc/slotward/THIRD-PARTY-LICENSES.gz

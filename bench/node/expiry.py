@@ -17,7 +17,12 @@ from collections import deque
 
 from bench.node import cpu  # The servers are the same.
 from bench.node.stalls import probe
+from support.harness import Process
 from support.resp import Connection, encode
+
+# Encoded commands, and the size of their replies.
+Batches = list[tuple[bytes, int]]
+Figures = tuple[float, ...]
 
 PROBES = 2
 PROBES_PER_SECOND = 2000
@@ -26,10 +31,10 @@ AT_ONCE = 1000
 NAMES = 3_000_000
 
 
-def batches(live_ms, names, tag, together):
+def batches(live_ms: int, names: int, tag: str, together: int) -> Batches:
     """Commands as they are sent: making them takes longer than executing them."""
     end = ("PX", str(live_ms)) if live_ms else ()
-    def command(first):
+    def command(first: int) -> tuple[object, ...]:
         if together == 1:
             return ("SET", f"{tag}short:{first:08d}", "value", *end)
         keys = [f"{tag or {first}}short:{number:08d}" for number in range(first, first + together)]
@@ -39,10 +44,10 @@ def batches(live_ms, names, tag, together):
              len(reply) * AT_ONCE // together) for first in range(0, names, AT_ONCE)]
 
 
-def write(port, seconds, rate, made, live_ms, workers):
+def write(port: int, seconds: float, rate: float, made: Batches, live_ms: int, workers: int) -> Figures:
     """Writes all the time. Keys a second, and the largest and mean share of those there that had ended."""
     connections = [Connection(port, timeout=120) for _ in range(workers)]
-    written, recent, shares = 0, deque(), []
+    written, recent, shares = 0, deque[tuple[float, int]](), []
     begun = time.perf_counter()
     look_at = begun + seconds / 4
     while (now := time.perf_counter()) < begun + seconds:
@@ -67,13 +72,14 @@ def write(port, seconds, rate, made, live_ms, workers):
     return written / (time.perf_counter() - begun), max(shares, default=0), sum(shares) / max(1, len(shares))
 
 
-def measure(process, chosen, rate, made, live_ms):
+def measure(process: Process, chosen: argparse.Namespace, rate: float, made: Batches, live_ms: int) -> Figures:
     """What `write` says, and the waits of others beside it."""
     seconds, connection = chosen.seconds, Connection(process.port, timeout=120)
     connection.call("FLUSHALL", "SYNC")
     for number in range(1000):
         connection.call("SET", f"probe:{number}", "value")
-    waits, connected = multiprocessing.Queue(), multiprocessing.Barrier(PROBES + 1)
+    waits: multiprocessing.Queue[list[float]] = multiprocessing.Queue()
+    connected = multiprocessing.Barrier(PROBES + 1)
     probes = [multiprocessing.Process(
         target=probe, args=(process.port, seed, seconds, PROBES_PER_SECOND / PROBES, connected, waits))
         for seed in range(PROBES)]
@@ -87,7 +93,7 @@ def measure(process, chosen, rate, made, live_ms):
     return *said, *(found[int(len(found) * share)] for share in (0.5, 0.99, 0.999))
 
 
-def main():
+def main() -> None:
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     options.add_argument("--rounds", type=int, default=5)
     options.add_argument("--seconds", type=float, default=3)

@@ -183,6 +183,7 @@ def main() -> None:
         theirs = harness.Process([*peer.command(options.peer), "--port", port, "--bind", harness.HOST, "--save", "",
                                   "--dir", folder], port, folder).start()
         print(f"{'ms':20}{'n':>9} {'n':>9}{'10 n':>9}{'100 n':>10}   {options.peer}: the same")
+        jobs: dict[str, tuple[int, Callable[..., float]]]
         jobs = {name: (case.size, lambda server, n, case=case: milliseconds(server, case, n))
                 for name, case in CASES.items()}
         jobs["others beside BLPOP"] = (200, blocked)

@@ -43,7 +43,8 @@ def scrape(port: int, rate: int, seconds: float) -> None:
 
 def waits_beside(node: harness.Process, port: int, rate: int, seconds: float) -> float:
     """The wait in milliseconds that one request in a thousand exceeds."""
-    waits, connected = multiprocessing.Queue(), multiprocessing.Barrier(2)
+    waits: multiprocessing.Queue[list[float]] = multiprocessing.Queue()
+    connected = multiprocessing.Barrier(2)
     client = multiprocessing.Process(target=probe, args=(node.port, 1, seconds, PROBES_PER_SECOND, connected, waits))
     client.start()
     connected.wait()

@@ -79,7 +79,7 @@ class Server:
             replies += [self.connection.read() for _ in some]
         for reply in replies:
             if isinstance(reply, Error):
-                raise RuntimeError(f"{commands[0][0]}: {reply!r}")
+                raise RuntimeError(f"{commands[0][0]!r}: {reply!r}")
         return replies
 
     def call(self, *command: str | bytes) -> Any:

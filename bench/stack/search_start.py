@@ -70,7 +70,7 @@ def main() -> None:
     parser.add_argument("--vectors", type=int, default=1_000_000)
     parser.add_argument("--servers", default="slotward,stack")
     options = parser.parse_args()
-    commands = {"slotward": [harness.BINARY, "server"], "stack": [os.environ.get("REDIS_STACK")]}
+    commands = {"slotward": [str(harness.BINARY), "server"], "stack": [os.environ.get("REDIS_STACK", "")]}
     names = options.servers.split(",")
     if "stack" in names and "REDIS_STACK" not in os.environ:
         parser.error("REDIS_STACK has to name a server with the search module")
