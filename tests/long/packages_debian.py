@@ -1,5 +1,5 @@
-"""The packages in a fresh Debian that has booted, and docs/start/install.md as it stands. `make test-packages` runs this: it
-needs root and debootstrap."""
+"""The packages in a fresh Debian that has booted, and docs/start/install.md as it stands. `make test-packages`
+runs this: it needs root and debootstrap."""
 
 import os
 import re

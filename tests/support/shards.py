@@ -2,6 +2,8 @@
 
 import json
 
+from support.harness import eventually
+
 DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--write-acks", "insync", "--insync-durable", "yes"]
 SLOT = 3300  # of the tag {b}, in the first shard
 

@@ -79,11 +79,11 @@ pub use registry::{CommandId, Found, KeyShape, KeysError, Registry, category};
 pub use secrets::Secrets;
 pub use series::search::{FoundSeries, SeriesForm, SeriesSearch};
 pub use settings::{DataSettings, LazyFree, SketchDefaults, deletion};
-pub use slotward_series::{
+pub use slotward_sketch::CuckooShape;
+pub use slotward_timeseries::{
     Encoding as SeriesEncoding, Ignore as SeriesIgnore, Policy as SeriesPolicy,
     Settings as SeriesSettings,
 };
-pub use slotward_sketch::CuckooShape;
 
 /// All data commands, family by family.
 pub fn all() -> impl Iterator<Item = &'static Command> {

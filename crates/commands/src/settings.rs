@@ -1,8 +1,8 @@
 //! The settings that data commands look at.
 
 use slotward_keyspace::EncodingLimits;
-use slotward_series::Settings as SeriesSettings;
 use slotward_sketch::CuckooShape;
+use slotward_timeseries::Settings as SeriesSettings;
 
 use crate::effects::EventClass;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{
+use slotward_topology::{
     CommonKind, Cut, Features, ForClients, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
     SlotRanges, Timing, Topology,
 };

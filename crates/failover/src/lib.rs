@@ -44,7 +44,7 @@
 //! A replica steps back from the in-sync set first ([`Entry::StepBack`]).
 //!
 //! **Loss report**: a promotion carries where the winner's history leaves the old master's
-//! ([`slotward_cluster::Cut`]): exactly if the old master answered the prepare, else by its last
+//! ([`slotward_topology::Cut`]): exactly if the old master answered the prepare, else by its last
 //! heartbeat. A deposed master that follows in the same run proposes [`Entry::ReportEnd`] with the end
 //! of its history, which makes the record exact.
 //!
@@ -96,7 +96,7 @@ pub use state::apply;
 
 /// How long who acknowledges a lease of this length must wait: with the drift margin (rule 2).
 fn promise_for(
-    timing: &slotward_cluster::Timing,
+    timing: &slotward_topology::Timing,
     lease: slotward_types::Millis,
 ) -> slotward_types::Millis {
     if planted(Plant::NoDriftMargin) { lease } else { timing.promise_for(lease) }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{Features, Health, Member, ShardId, Topology};
+use slotward_topology::{Features, Health, Member, ShardId, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
 /// A sentinel: its number in the Raft group.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_cluster::{
+use slotward_topology::{
     Cut, InSyncSet, Member, Node, Phase, Shard, ShardId, SlotRanges, TAKEOVERS_MAX, Takeover,
     Topology,
 };

@@ -29,9 +29,9 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use slotward_json::Document;
-use slotward_series::Series;
 use slotward_sketch::Sketch;
 use slotward_suggest::Suggestions;
+use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
-use slotward_series::{Label, LabelIndex, Matcher, Series};
+use slotward_timeseries::{Label, LabelIndex, Matcher, Series};
 use slotward_types::slot_of;
 
 use crate::keyspace::{DbIndex, Keyspace};

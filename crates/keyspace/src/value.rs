@@ -1,9 +1,9 @@
 //! What a key can hold: the types, their names, and how they are lent and handed over.
 
 use slotward_json::Document;
-use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchKind};
 use slotward_suggest::Suggestions;
+use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};

@@ -1,7 +1,7 @@
 //! What happens to the whole keyspace at one instant: flush and swap.
 #![allow(unsafe_code)]
 
-use slotward_series::LabelIndex;
+use slotward_timeseries::LabelIndex;
 use slotward_types::{Slot, UnixMillis};
 
 use crate::entry::{Entry, EntryView};

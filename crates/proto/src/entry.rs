@@ -1,7 +1,7 @@
 //! Proposals and their outcomes on the wire.
 
-use slotward_cluster::{CommonKind, Member, MoveId, ShardId, SlotRanges};
 use slotward_failover::{self as ours, Entry};
+use slotward_topology::{CommonKind, Member, MoveId, ShardId, SlotRanges};
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
 use crate::control as wire;

@@ -45,7 +45,7 @@ impl From<InvalidMessage> for tonic::Status {
 }
 
 /// A topology in the form in which nodes keep it on disk: that of the wire, so fields can be added.
-pub fn encode_topology(topology: &slotward_cluster::Topology) -> Vec<u8> {
+pub fn encode_topology(topology: &slotward_topology::Topology) -> Vec<u8> {
     prost::Message::encode_to_vec(&control::Topology::from(topology))
 }
 
@@ -53,7 +53,7 @@ pub fn encode_topology(topology: &slotward_cluster::Topology) -> Vec<u8> {
 ///
 /// # Errors
 /// When the bytes are no topology.
-pub fn decode_topology(bytes: &[u8]) -> Result<slotward_cluster::Topology, InvalidMessage> {
+pub fn decode_topology(bytes: &[u8]) -> Result<slotward_topology::Topology, InvalidMessage> {
     let wire: control::Topology =
         prost::Message::decode(bytes).map_err(|_| InvalidMessage::Invalid("the topology"))?;
     wire.try_into()

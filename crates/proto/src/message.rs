@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use slotward_cluster::{Features, Member, ShardId, Topology, TopologyPatch};
 use slotward_failover as ours;
+use slotward_topology::{Features, Member, ShardId, Topology, TopologyPatch};
 use slotward_types::{Epoch, Incarnation, Millis, ReplId, ReplOffset};
 
 use crate::control as wire;

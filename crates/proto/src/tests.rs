@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use prost::Message;
-use slotward_cluster::{
-    Arrival, Common, CommonKind, Cut, ForClients, FormerMaster, Health, InSyncSet, Liveness,
-    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, Places, Released, Shard,
-    ShardId, SlotRanges, Takeover, Timing, Topology, Unmanaged,
-};
 use slotward_failover::{
     Ack, Basis, Entry, FailoverMode, FailoverRequest, Heartbeat, History, LinkState, NodeRole,
     Outcome, PeerMessage, Prepare, Prepared, Registration, Rejected, SentinelId, ToNode,
     ToSentinel, Vote,
+};
+use slotward_topology::{
+    Arrival, Common, CommonKind, Cut, ForClients, FormerMaster, Health, InSyncSet, Liveness,
+    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, Places, Released, Shard,
+    ShardId, SlotRanges, Takeover, Timing, Topology, Unmanaged,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
@@ -101,7 +101,7 @@ fn topology() -> Topology {
             ever: 8,
             running: [(MoveId(7), begun)].into(),
             arrived: [(MoveId(2), Arrival { shard: SHARD, slots: slots() })].into(),
-            open: [((ShardId(1), 7), slotward_cluster::OpenSlot::Importing(ShardId(2)))].into(),
+            open: [((ShardId(1), 7), slotward_topology::OpenSlot::Importing(ShardId(2)))].into(),
         },
         functions: Common { version: 6, payload: vec![1, 2, 3] },
         users: Common { version: 7, payload: b"user default on".to_vec() },
@@ -112,7 +112,7 @@ fn topology() -> Topology {
             claimed: ["a".to_owned()].into(),
             released: [("b".to_owned(), left), ("c".to_owned(), Released::default())].into(),
         },
-        features_used: slotward_cluster::Features::OPEN_SLOTS,
+        features_used: slotward_topology::Features::OPEN_SLOTS,
     }
 }
 
@@ -199,7 +199,7 @@ fn entries_travel() {
         Entry::SetOpenSlot {
             by: member(1),
             slot: 7,
-            open: Some(slotward_cluster::OpenSlot::Migrating(ShardId(2))),
+            open: Some(slotward_topology::OpenSlot::Migrating(ShardId(2))),
         },
         Entry::SetOpenSlot { by: member(1), slot: 7, open: None },
         Entry::CancelMove { id: MoveId(9) },
@@ -257,7 +257,7 @@ fn what_nodes_say_travels() {
             lease: Millis(1000),
             serving: true,
             topology: 3,
-            features: slotward_cluster::Features::ALL,
+            features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
             ahead: false,
@@ -296,7 +296,7 @@ fn what_sentinels_say_travels() {
         incarnation: Incarnation(2),
         seq: 9,
         lease,
-        features: slotward_cluster::Features::ALL,
+        features: slotward_topology::Features::ALL,
         leader_topology: Some(9),
     };
     let health =

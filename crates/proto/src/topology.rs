@@ -1,6 +1,6 @@
 //! The topology and what is seen of the nodes, on the wire.
 
-use slotward_cluster as ours;
+use slotward_topology as ours;
 use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
 
 use crate::control as wire;

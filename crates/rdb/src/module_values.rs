@@ -7,9 +7,9 @@ use std::io::Read;
 
 use slotward_json::Document;
 use slotward_keyspace::{Value, VectorSet};
-use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchKind};
 use slotward_suggest::Suggestions;
+use slotward_timeseries::Series;
 
 use crate::error::RdbError;
 use crate::input::Input;

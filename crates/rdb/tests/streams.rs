@@ -12,10 +12,10 @@ use slotward_rdb::{
     Dialect, Entry, Event, Form, LargeEntry, Part, Preamble, RdbError, ReadLimits, Reader, Section,
     StreamAux, Writer,
 };
-use slotward_series::{
+use slotward_sketch::{Bloom, TopK};
+use slotward_timeseries::{
     Aggregator, Encoding as ChunkEncoding, Ignore, Label, Policy, Rule, Sample, Series, Settings,
 };
-use slotward_sketch::{Bloom, TopK};
 use slotward_types::{ReplId, ReplOffset, UnixMillis};
 
 fn limits() -> EncodingLimits {

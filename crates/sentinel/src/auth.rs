@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use slotward_auth::{Announcement, Credentials, Key, Listener, Members, Mode, Peer};
-use slotward_cluster::{CommonKind, Topology};
 use slotward_config::Settings;
 use slotward_failover::{Entry, StreamId};
 use slotward_proto::control::AuthAnnouncement;
 use slotward_tls::Reloader;
+use slotward_topology::{CommonKind, Topology};
 use slotward_types::NodeId;
 
 use crate::config::SentinelConfig;
@@ -188,8 +188,9 @@ impl Authenticator {
             (&state.topology, state.announcements().collect());
         serials.extend(topology.nodes.keys().map(|id| nodes.get(id).map(|node| node.serial)));
         let has_secret = |one: &Announcement| one.is_restricted && !one.keys.is_empty();
-        let is_covered =
-            |shard: &slotward_cluster::Shard| shard.members.iter().any(|id| nodes.contains_key(id));
+        let is_covered = |shard: &slotward_topology::Shard| {
+            shard.members.iter().any(|id| nodes.contains_key(id))
+        };
         let passwords: BTreeSet<Key> =
             nodes.values().flat_map(|node| &node.keys).copied().collect();
         let is_settled = state.registered().all(|stream| stream.since.elapsed() > CATCH_UP);

@@ -9,9 +9,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use slotward_auth::{Connector, Keyring};
-use slotward_cluster::{InvalidTiming, Timing};
 use slotward_config::Settings;
 use slotward_tls::Tls;
+use slotward_topology::{InvalidTiming, Timing};
 use slotward_types::{GRPC_PORT_OFFSET, Millis};
 
 /// Where a sentinel is reached: `host:port` or `host:port@grpcport`.

@@ -2,7 +2,7 @@
 //! clients of Redis's sentinels.
 //!
 //! Owns openraft and its storage (`raft`), how sentinels find each other (`discovery`), the shell around [`slotward_failover::SentinelMachine`]
-//! (`control`), the shell around [`slotward_monitor::Monitor`] for groups that are no Slotward nodes
+//! (`control`), the shell around [`slotward_redis_sentinel::Monitor`] for groups that are no Slotward nodes
 //! (`watched`), and the RESP side on port 26379 (`resp`). Leaves every decision about who is down
 //! and who becomes master to `failover`, and the wire formats between processes to `proto`.
 //!

@@ -563,8 +563,8 @@ impl Drop for Executor {
 mod tests {
     use std::net::IpAddr;
 
-    use slotward_cluster::{ForClients, Member as Run, NodeKind};
     use slotward_failover::{Entry, Registration};
+    use slotward_topology::{ForClients, Member as Run, NodeKind};
     use slotward_types::Incarnation;
 
     use super::*;

@@ -52,8 +52,8 @@
 //! ```
 
 use serde_json::{Value, json};
-use slotward_cluster::{Liveness, Node, OpenSlot, Shard, Takeover};
 use slotward_failover::{LinkState, NodeRole};
+use slotward_topology::{Liveness, Node, OpenSlot, Shard, Takeover};
 use slotward_types::NodeId;
 
 use crate::control::SentinelView;
@@ -144,7 +144,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
         "id": shard.id.0,
         "name": shard.name,
         "epoch": shard.epoch.0,
-        "served": shard.phase == slotward_cluster::Phase::Served,
+        "served": shard.phase == slotward_topology::Phase::Served,
         "state": shard_state(view, shard),
         "slots": shard.slots.ranges(),
         "slots_count": shard.slots.count(),

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
-use slotward_cluster::{ForClients, Member, NodeKind, Timing, Topology};
 use slotward_failover::{
     Entry, Heartbeat, History, LinkState, NodeRole, Outcome, Prepared, Registration, ToNode,
     ToSentinel,
@@ -22,6 +21,7 @@ use slotward_proto::control::{GetTopologyRequest, NodeMessage, ProposeRequest, S
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_resp::{Value, decode_value, encode_command};
 use slotward_sentinel::{Sentinel, SentinelAddress, SentinelConfig, SentinelError};
+use slotward_topology::{ForClients, Member, NodeKind, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -379,7 +379,7 @@ impl Node {
             lease: Millis(1000),
             serving: master,
             topology: topology.version,
-            features: slotward_cluster::Features::ALL,
+            features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
             ahead: false,
@@ -488,7 +488,7 @@ fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
     assert_eq!(address, new.to_string());
 }
 
-fn prepared(epoch: Epoch, replica: &Node, shard: slotward_cluster::ShardId) -> NodeMessage {
+fn prepared(epoch: Epoch, replica: &Node, shard: slotward_topology::ShardId) -> NodeMessage {
     let before = Epoch(epoch.0 - 1);
     let prepared = Prepared {
         from: replica.member,

@@ -8,13 +8,14 @@
 mod cluster;
 mod commands;
 mod connections;
-mod durability;
 mod execution;
 mod http;
 mod node;
+mod persistence;
 mod platform;
 mod replication;
 mod run;
+mod search;
 mod services;
 mod timers;
 mod watchdog;
@@ -23,7 +24,7 @@ pub use cluster::control::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSe
 pub use node::Host;
 pub use platform::allocator::Allocator;
 pub use run::{replay_aof, run};
-pub use services::search::stored::index_commands;
+pub use search::stored::index_commands;
 use slotward_types::REDIS_VERSION;
 
 /// Our own version.

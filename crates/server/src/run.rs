@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use slotward_cluster::{SlotMap, Topology};
 use slotward_config::{Config, Settings};
 use slotward_system::PidFile;
+use slotward_topology::{SlotMap, Topology};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -19,10 +19,10 @@ use crate::connections::listen::{self, Listener};
 use crate::execution::call::CommandTable;
 use crate::node::shutdown::Wish;
 use crate::node::{Host, Node, Origin};
-use crate::services::search;
+use crate::search;
 use crate::{
-    VERSION, cluster::control, connections::worker, durability::aof, durability::loading,
-    durability::saves, execution::expiry, http, platform::clock, platform::descriptors,
+    VERSION, cluster::control, connections::worker, execution::expiry, http, persistence::aof,
+    persistence::loading, persistence::saves, platform::clock, platform::descriptors,
     platform::memory, replication, services::acl, timers,
 };
 

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use slotward_keyspace::ExpiryPolicy;
 
 use crate::connections::unauthenticated::Unauthenticated;
-use crate::durability::aof;
-use crate::durability::saves;
 use crate::execution::blocking;
 use crate::execution::eviction;
 use crate::execution::replica_expiry;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::aof;
+use crate::persistence::saves;
 use crate::platform::clock;
+use crate::search::commands as search;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
-use crate::services::search::commands as search;
 
 /// Between two samples of the rates.
 const PERIOD: Duration = Duration::from_millis(100);

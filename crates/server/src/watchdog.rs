@@ -13,9 +13,9 @@ use std::{fs, io, thread};
 
 use slotward_commands::CommandId;
 
-use crate::durability::aof;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::aof;
 
 const INTERVAL_MS: u64 = 250;
 /// How long the append-only log may take to reach the disk before a stuck node exits.

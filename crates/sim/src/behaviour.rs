@@ -1,7 +1,7 @@
 //! What users notice of a failover: that it happens, how soon, and that nothing else does.
 
-use slotward_cluster::Timing;
 use slotward_failover::{Basis, FailoverMode, FailoverRequest, NodeEvent, SentinelEvent};
+use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, World};
 

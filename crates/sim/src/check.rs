@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slotward_cluster::Topology;
+use slotward_topology::Topology;
 use slotward_types::Epoch;
 
 use crate::history::{KEYS, Mark};

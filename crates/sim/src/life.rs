@@ -1,7 +1,7 @@
 //! One random life: faults for a while, then peace, in which everything has to come together.
 
-use slotward_cluster::Timing;
 use slotward_failover::{Basis, FailoverMode, NodeEvent};
+use slotward_topology::Timing;
 use slotward_types::Millis;
 
 use crate::faults::Faults;

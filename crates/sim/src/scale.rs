@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use slotward_cluster::Timing;
+use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, RealClock, World};
 

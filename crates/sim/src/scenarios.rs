@@ -4,11 +4,11 @@
 //! A story takes the world through one exact interleaving and says what went wrong. Those that
 //! random lives find quickly are in `tests/plants.rs`; these need steps that chance rarely takes.
 
-use slotward_cluster::{ShardId, Timing};
 use slotward_failover::{
     Basis, Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, SentinelEvent,
     SentinelId, ToNode, plant,
 };
+use slotward_topology::{ShardId, Timing};
 use slotward_types::Millis;
 
 use crate::world::{Plan, Proc, World};

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use slotward_persist::{Disk, FileSink, FileSource};
+use slotward_persistence::{Disk, FileSink, FileSource};
 
 use crate::replace::{folder_of, follow, sync_folder, take_place};
 

@@ -15,9 +15,10 @@ const SOURCES: &str = "crates/server/src/";
 const FOLDERS: &[&str] = &[
     "platform",
     "services",
+    "search",
     "node",
     "execution",
-    "durability",
+    "persistence",
     "replication",
     "cluster",
     "connections",

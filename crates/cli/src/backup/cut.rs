@@ -8,8 +8,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use slotward_cluster::SlotRanges;
 use slotward_resp::{Value, encode_command};
+use slotward_topology::SlotRanges;
 use slotward_types::{ReplId, ReplOffset};
 
 use super::link::LinkError;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use slotward_cluster::SlotRanges;
+use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
 use super::archive::{Archive, Damage, FileSeal};

@@ -5,8 +5,8 @@
 //! where that gave it up: nothing is written to a slot between two owners.
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::SlotRanges;
 use slotward_replication::Unit;
+use slotward_topology::SlotRanges;
 
 /// A shard's slots from an offset of its log on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

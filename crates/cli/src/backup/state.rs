@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
-use slotward_cluster::CommonKind;
 use slotward_replication::StreamParser;
 use slotward_resp::{Value, encode_command};
+use slotward_topology::CommonKind;
 use slotward_types::ReplOffset;
 
 use super::archive::{Archive, FileSeal};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use slotward_config::{Config, Sources};
-use slotward_persist::Disk;
-use slotward_persist::aof::{Checked, Manifest, Verdict, check, cut};
+use slotward_persistence::Disk;
+use slotward_persistence::aof::{Checked, Manifest, Verdict, check, cut};
 use slotward_system::Folder;
 
 /// Where a node keeps its log if it was not told otherwise.

@@ -1,7 +1,7 @@
 //! What a series is made with: `RETENTION`, `CHUNK_SIZE`, `ENCODING`, `DUPLICATE_POLICY`, `IGNORE`, `LABELS`.
 
 use slotward_resp::Args;
-use slotward_series::{Encoding, Ignore, Label, Policy, Series, Settings, is_chunk_size};
+use slotward_timeseries::{Encoding, Ignore, Label, Policy, Series, Settings, is_chunk_size};
 
 use super::position;
 use crate::arg::Arg;

@@ -1,7 +1,7 @@
 //! What a range of samples is asked for as: `COUNT`, `AGGREGATION`, `ALIGN`, `FILTER_BY_…`.
 
 use slotward_resp::Args;
-use slotward_series::{Aggregator, BucketStamp, Buckets, Query};
+use slotward_timeseries::{Aggregator, BucketStamp, Buckets, Query};
 
 use super::position;
 use crate::arg::Arg;

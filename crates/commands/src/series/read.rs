@@ -2,7 +2,7 @@
 
 use slotward_keyspace::Key;
 use slotward_resp::{Protocol, Reply};
-use slotward_series::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
+use slotward_timeseries::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::ties::{self, NeedsSlots, Ties};

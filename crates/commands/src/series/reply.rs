@@ -1,7 +1,7 @@
 //! Samples and labels on the wire.
 
 use slotward_resp::{Protocol, Reply};
-use slotward_series::{Label, Sample};
+use slotward_timeseries::{Label, Sample};
 
 use crate::error::CmdError;
 

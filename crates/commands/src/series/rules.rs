@@ -1,6 +1,6 @@
 //! Compaction rules: one series fills another with the buckets of its samples.
 
-use slotward_series::Rule;
+use slotward_timeseries::Rule;
 
 use super::range::{AGGREGATOR, aggregation};
 use super::ties;

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_series::{Aggregator, Label, Matcher, Rows, Sample, Series, merge};
+use slotward_timeseries::{Aggregator, Label, Matcher, Rows, Sample, Series, merge};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::{position, reply};

@@ -1,7 +1,7 @@
 //! `TS.NRANGE` and `TS.NREVRANGE`: several series side by side, a row for each time.
 
 use slotward_resp::OwnedArgs;
-use slotward_series::{Aggregator, Rows};
+use slotward_timeseries::{Aggregator, Rows};
 
 use super::range::{
     self, AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO,

@@ -1,7 +1,7 @@
 //! Series by their commands: what replicas get, rules between slots, and what many series are asked.
 
 use slotward_resp::{OwnedArgs, Protocol, Reply};
-use slotward_series::{Encoding, Ignore, Policy, Sample, Series, Settings};
+use slotward_timeseries::{Encoding, Ignore, Policy, Sample, Series, Settings};
 
 use super::*;
 use crate::testing::{Node, check_stream};

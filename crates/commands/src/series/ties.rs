@@ -5,7 +5,7 @@
 //! Then the call asks for them, has changed nothing, and is run again.
 
 use slotward_keyspace::Key;
-use slotward_series::Series;
+use slotward_timeseries::Series;
 
 use crate::call::Call;
 

@@ -1,7 +1,7 @@
 //! Commands that make series and put samples into them.
 
 use slotward_keyspace::{ExpiryPolicy, Key, Kind, Value};
-use slotward_series::{Encoding, Policy, Sample, Series, Settings};
+use slotward_timeseries::{Encoding, Policy, Sample, Series, Settings};
 
 use super::options::{
     CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, ON_DUPLICATE, Options, RETENTION,

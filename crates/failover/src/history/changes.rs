@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_cluster::{CommonKind, Shard, SlotRanges, Topology};
+use slotward_topology::{CommonKind, Shard, SlotRanges, Topology};
 use slotward_types::NodeId;
 
 use super::{ClusterEvent, EventKind, Moved, address, address_of};
@@ -103,7 +103,7 @@ fn of_shard(
         events.push(promoted((before, old), (after, shard), is_down));
     }
     for takeover in shard.takeovers.iter().filter(|takeover| {
-        let is_known = |old: &&slotward_cluster::Takeover| old.epoch == takeover.epoch;
+        let is_known = |old: &&slotward_topology::Takeover| old.epoch == takeover.epoch;
         let known = old.takeovers.iter().find(is_known);
         takeover.cut.exact && known.is_some_and(|known| !known.cut.exact)
     }) {
@@ -261,7 +261,7 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
 
 #[cfg(test)]
 mod tests {
-    use slotward_cluster::{Cut, ForClients, Member, NodeKind};
+    use slotward_topology::{Cut, ForClients, Member, NodeKind};
     use slotward_types::{Epoch, Incarnation, ReplOffset};
 
     use super::*;
@@ -302,7 +302,7 @@ mod tests {
             payload: text.as_bytes().to_vec(),
         };
         let cut = Cut { taken: ReplOffset(90), end: ReplOffset(100), exact: false };
-        let (shard, epoch) = (slotward_cluster::ShardId(1), Epoch(1));
+        let (shard, epoch) = (slotward_topology::ShardId(1), Epoch(1));
         let steps: [(Entry, &[&str]); 12] = [
             (register(1), &["Joined: h:1 is known from now on"]),
             (register(2), &["Joined: h:2 is known from now on"]),

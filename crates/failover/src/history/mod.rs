@@ -5,7 +5,7 @@
 mod changes;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{Node, Shard, SlotRanges, Topology};
+use slotward_topology::{Node, Shard, SlotRanges, Topology};
 use slotward_types::{Epoch, Millis};
 
 pub(crate) use changes::changes;

@@ -34,7 +34,7 @@ pub use stages::{MoveRecord, Piece, Stage, StageKey, Stages};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use slotward_cluster::{Member, MoveId, OpenSlot, Shard, ShardId, SlotRanges, Topology};
+use slotward_topology::{Member, MoveId, OpenSlot, Shard, ShardId, SlotRanges, Topology};
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
 use crate::entry::Entry;

@@ -1,6 +1,6 @@
 //! The side that gives: streams, catches up, pauses, and then waits for the log's verdict.
 
-use slotward_cluster::{Member, Move, MoveId};
+use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
 
 use super::stages::StageKey;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{MoveId, SlotRanges};
+use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
 /// Names a staged copy. The epoch says whose data it is: a later master of the source may have

@@ -1,7 +1,7 @@
 //! The side that takes: stages through its own log, and proposes the commit once all that must hold
 //! the slots hold them.
 
-use slotward_cluster::{Member, Move, MoveId};
+use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
 
 use super::stages::{Fit, MoveRecord, Piece, StageKey, Stages};

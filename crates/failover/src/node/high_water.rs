@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slotward_cluster::Member;
+use slotward_topology::Member;
 use slotward_types::{Epoch, ReplOffset};
 
 use crate::plant::{Plant, planted};

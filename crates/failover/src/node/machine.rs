@@ -11,7 +11,7 @@ mod stop;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use slotward_cluster::{
+use slotward_topology::{
     Features, Member, NodeKind, Phase, Shard, ShardId, Takeover, Timing, Topology,
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_cluster::{Member, Shard, Takeover, Timing, Topology};
+use slotward_topology::{Member, Shard, Takeover, Timing, Topology};
 use slotward_types::{Epoch, Millis, ReplOffset};
 
 use super::{DataPlane, Outcome, ProposalId};

@@ -10,7 +10,7 @@ pub use machine::NodeMachine;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slotward_cluster::{Member, Released, ShardId, Topology};
+use slotward_topology::{Member, Released, ShardId, Topology};
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use crate::entry::{Entry, Registration, Rejected};

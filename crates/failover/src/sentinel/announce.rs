@@ -1,6 +1,6 @@
 //! The events that subscribers of a Redis sentinel know, in their words.
 
-use slotward_cluster::{Node, Shard, Topology};
+use slotward_topology::{Node, Shard, Topology};
 
 use super::SentinelEffect;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_cluster::{Cut, Features, Member, Phase, Shard, ShardId, Topology};
+use slotward_topology::{Cut, Features, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_master};

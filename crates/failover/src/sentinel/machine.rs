@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{
+use slotward_topology::{
     Features, Health, Liveness, Member, Node, NodeHealth, Shard, ShardId, Topology,
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};

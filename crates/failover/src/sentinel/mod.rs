@@ -12,7 +12,7 @@ pub use machine::SentinelMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{Features, Member, ShardId, Topology};
+use slotward_topology::{Features, Member, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use crate::entry::Entry;

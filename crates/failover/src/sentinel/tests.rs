@@ -1,6 +1,6 @@
 //! What one sentinel does by itself; the simulator (`crates/sim`) shows what they do together.
 
-use slotward_cluster::{ForClients, Member, NodeKind, SlotRanges, Topology};
+use slotward_topology::{ForClients, Member, NodeKind, SlotRanges, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! What a sentinel has seen of each node: heartbeats, streams, probes.
 
-use slotward_cluster::{Member, Timing};
+use slotward_topology::{Member, Timing};
 use slotward_types::{Incarnation, Millis};
 
 use super::StreamId;

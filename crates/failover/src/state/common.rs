@@ -1,6 +1,6 @@
 //! What every node has alike.
 
-use slotward_cluster::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
+use slotward_topology::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
 
 use super::{Applied, refused};
 use crate::entry::{Change, Rejected};
@@ -80,7 +80,7 @@ mod tests {
             let delta = whole.as_delta(&topology).expect("most of it stays");
             apply(&mut topology, 1, &delta).unwrap();
             assert_eq!(topology.users, Common { version: 2, payload });
-            assert_eq!(topology.features_used, slotward_cluster::Features::COMMON_DELTAS);
+            assert_eq!(topology.features_used, slotward_topology::Features::COMMON_DELTAS);
             assert!(matches!(apply(&mut topology, 2, &delta), Err(Rejected::StaleCommon { .. })));
         }
     }

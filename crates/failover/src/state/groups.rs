@@ -11,7 +11,7 @@
 //! when it is claimed, and the log when it is released. So a node whose registration was under way when a claim was
 //! given up cannot come back as a master of the log beside the one that others have chosen meanwhile.
 
-use slotward_cluster::{FormerMaster, Member, NodeKind, Released, Topology};
+use slotward_topology::{FormerMaster, Member, NodeKind, Released, Topology};
 use slotward_types::{Epoch, NodeId};
 
 use super::{Applied, create_shard, refused};
@@ -158,7 +158,7 @@ pub(super) fn check(topology: &Topology) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use slotward_cluster::{ForClients, ShardId, Unmanaged};
+    use slotward_topology::{ForClients, ShardId, Unmanaged};
     use slotward_types::Incarnation;
 
     use super::super::apply;
@@ -257,7 +257,7 @@ mod tests {
         let mut log = Log(Topology::default());
         let Entry::Register(plain) = register(run(1, 1)) else { unreachable!() };
         log.apply(&Entry::Register(Registration { kind: NodeKind::Cluster, ..plain })).unwrap();
-        let slots = slotward_cluster::SlotRanges::full();
+        let slots = slotward_topology::SlotRanges::full();
         log.apply(&Entry::AddSlots { node: run(1, 1), slots }).unwrap();
         let entry = Entry::Release { group: "shard-1".to_owned(), epoch: Epoch(1) };
         assert!(log.apply(&entry).unwrap_err().to_string().contains("CLUSTER FORGET"));

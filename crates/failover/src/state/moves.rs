@@ -1,13 +1,13 @@
 //! Slot moves in the log (rule 11): a move names both shards' epochs, and ends with either.
 
-use slotward_cluster::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
+use slotward_topology::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
 use slotward_types::Epoch;
 
 use super::{Applied, current, refused, shard_in, shard_mut};
 use crate::entry::{Change, Rejected};
 use crate::plant::{Plant, planted};
 
-type InEpoch = (slotward_cluster::ShardId, Epoch);
+type InEpoch = (slotward_topology::ShardId, Epoch);
 
 pub(super) fn begin(
     topology: &mut Topology,

@@ -1,6 +1,6 @@
 //! Slots that move key by key (`CLUSTER SETSLOT`).
 
-use slotward_cluster::{Member, OpenSlot, Phase, SlotRanges, Topology};
+use slotward_topology::{Member, OpenSlot, Phase, SlotRanges, Topology};
 use slotward_types::{NodeId, Slot};
 
 use super::{Applied, current, mastered_by, moves, refused, shard_for, shard_mut};

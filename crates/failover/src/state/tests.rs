@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::entry::Registration;
-use slotward_cluster::{ForClients, NodeKind};
+use slotward_topology::{ForClients, NodeKind};
 use slotward_types::Incarnation;
 
 fn id(number: u8) -> NodeId {

@@ -1,9 +1,9 @@
 //! Reading.
 
 use slotward_json::Document;
-use slotward_series::Series;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
+use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
 use super::{Db, ExpiryPolicy};

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use slotward_json::Document;
-use slotward_series::{Encoding as ChunkEncoding, Ignore, Label, Matcher, Series, Settings};
 use slotward_sketch::{Bloom, TDigest};
+use slotward_timeseries::{Encoding as ChunkEncoding, Ignore, Label, Matcher, Series, Settings};
 
 use super::*;
 use crate::value::{Str, Value, WrongType};

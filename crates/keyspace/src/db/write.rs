@@ -4,9 +4,9 @@ use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
 use slotward_json::Document;
-use slotward_series::{Label, Series};
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
+use slotward_timeseries::{Label, Series};
 use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiryPolicy, Lent, SetExpiry};

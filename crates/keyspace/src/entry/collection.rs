@@ -3,9 +3,9 @@
 use std::ptr::NonNull;
 
 use slotward_json::Document;
-use slotward_series::Series;
 use slotward_sketch::{Sketch, SketchType};
 use slotward_suggest::Suggestions;
+use slotward_timeseries::Series;
 
 use super::{
     ARRAY, Entry, EntryView, HASH, JSON, LIST, Payload, SERIES, SET, SKETCH, STREAM, SUGGESTIONS,

@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_cluster::{Features, Health, Timing, Topology};
 use slotward_failover::{
     ClusterEvent, Entry, EventKind, FailoverRequest, NodeStatus, ProposalId, SentinelConfig,
     SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode,
 };
 use slotward_proto::control::SentinelMessage;
 use slotward_proto::{FromSentinel, InvalidMessage};
+use slotward_topology::{Features, Health, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, mpsc, oneshot};
@@ -102,7 +102,7 @@ enum Message {
     Event(SentinelEvent),
     Opened {
         stream: StreamId,
-        node: slotward_cluster::Member,
+        node: slotward_topology::Member,
         outbox: Outbox,
         /// Told whether the stream is taken.
         accepted: oneshot::Sender<bool>,

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use slotward_auth::Connector;
-use slotward_cluster::Topology;
 use slotward_failover::{ClusterEvent, EventKind, PeerMessage, SentinelId};
 use slotward_proto::control::PeerEnvelope;
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::raft::HelloRequest;
 use slotward_proto::raft::raft_client::RaftClient;
+use slotward_topology::Topology;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::transport::Channel;

@@ -39,7 +39,7 @@ fn decode(bytes: &[u8]) -> io::Result<Reached> {
 mod tests {
     use super::*;
     use crate::testing::TempDir;
-    use slotward_cluster::ShardId;
+    use slotward_topology::ShardId;
     use slotward_types::{Epoch, ReplOffset};
 
     #[test]

@@ -116,7 +116,7 @@ fn decode(bytes: &[u8]) -> io::Result<Map> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use slotward_cluster::ShardId;
+    use slotward_topology::ShardId;
     use slotward_types::Epoch;
 
     #[test]

@@ -94,13 +94,13 @@ mod tests {
             let view = SentinelView {
                 topology: std::sync::Arc::default(),
                 nodes: BTreeMap::new(),
-                health: slotward_cluster::Health::default(),
+                health: slotward_topology::Health::default(),
                 group: status,
                 name: None,
                 silence: silent.iter().map(silence).collect(),
                 history: std::sync::Arc::default(),
                 fresh: Vec::new(),
-                features: slotward_cluster::Features::ALL,
+                features: slotward_topology::Features::ALL,
                 authentication: "open",
             };
             assert_eq!(super::voters(&view, 1), want.iter().copied().collect(), "{why}");

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use slotward_cluster::Topology;
 use slotward_failover::{Entry, SentinelEvent, SentinelId, StreamId};
 use slotward_proto::control::control_server::Control as Service;
 use slotward_proto::control::propose_reply::Outcome;
@@ -14,6 +13,7 @@ use slotward_proto::control::{
     RebuildRequest, SentinelMessage, TellReply,
 };
 use slotward_proto::{FromNode, FromSentinel};
+use slotward_topology::Topology;
 use slotward_types::Millis;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;

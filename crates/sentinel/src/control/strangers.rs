@@ -30,7 +30,7 @@ fn gone(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
     if !view.group.leading {
         return Vec::new();
     }
-    let is_gone = |node: &&slotward_cluster::Node| {
+    let is_gone = |node: &&slotward_topology::Node| {
         let status = view.nodes.get(&node.id);
         node.is_cluster()
             && !node.met

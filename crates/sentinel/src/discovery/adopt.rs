@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use slotward_cluster::{Phase, Shard, Topology};
-use slotward_monitor::{Report, Role, Survey};
+use slotward_redis_sentinel::{Report, Role, Survey};
 use slotward_resp::Value;
+use slotward_topology::{Phase, Shard, Topology};
 use tokio::task::JoinSet;
 
 use super::Discovery;

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use slotward_monitor::Address;
+use slotward_redis_sentinel::Address;
 use slotward_resp::Value;
 use tokio::task::JoinHandle;
 

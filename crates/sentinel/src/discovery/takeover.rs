@@ -14,9 +14,9 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use slotward_cluster::{Phase, Shard, Topology};
 use slotward_failover::Entry;
-use slotward_monitor::{Makeup, Role, Survey};
+use slotward_redis_sentinel::{Makeup, Role, Survey};
+use slotward_topology::{Phase, Shard, Topology};
 use slotward_types::NodeId;
 use tokio::task::JoinSet;
 
@@ -164,7 +164,7 @@ impl Discovery {
                     let found = master_of(monitor).await;
                     let (host, port) =
                         found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
-                    self.watched.watch_at(name, slotward_monitor::Address::new(host, port));
+                    self.watched.watch_at(name, slotward_redis_sentinel::Address::new(host, port));
                 }
                 self.watched.hold(name, false);
                 if leads { self.claim(name, view, care).await } else { Ok(()) }
@@ -238,7 +238,8 @@ impl Discovery {
         let (Some(survey), Some(group)) = (survey, self.group.name()) else {
             return Err(io::Error::other("this sentinel does not know its master"));
         };
-        let address = |at: &slotward_monitor::Address| -> Address { (at.host.clone(), at.port) };
+        let address =
+            |at: &slotward_redis_sentinel::Address| -> Address { (at.host.clone(), at.port) };
         let master = address(&survey.master);
         self.check_roles(monitor, &master, &survey).await?;
         self.tell(monitor, ("ATTEND", group), &master, &sentinels(view)).await

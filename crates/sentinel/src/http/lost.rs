@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use slotward_cluster::{ShardId, Topology};
+use slotward_topology::{ShardId, Topology};
 use slotward_types::Epoch;
 
 /// By shard: the last change that is counted, and the sum.

@@ -2,11 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use slotward_cluster::Shard;
 use slotward_http::{Response, Status};
 use slotward_metrics::Exposition;
 use slotward_metrics::sentinel::{self as metrics, Master};
 use slotward_resp::Value;
+use slotward_topology::Shard;
 
 use super::Http;
 use crate::control::SentinelView;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
-use slotward_cluster::Node;
 use slotward_http::{Credentials, Request, Response, Status};
 use slotward_tls::Tls;
+use slotward_topology::Node;
 
 use super::Http;
 use super::metrics::entries;

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::MutexGuard;
 
-use slotward_cluster::Features;
 use slotward_failover::{Entry, Rejected};
 use slotward_proto::raft::{HelloReply, Sentinel};
+use slotward_topology::Features;
 
 use super::group::{Group, raft_id};
 use super::{Member, RaftId};

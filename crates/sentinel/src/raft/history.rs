@@ -89,8 +89,8 @@ impl ClusterHistory {
 
 #[cfg(test)]
 mod tests {
-    use slotward_cluster::Topology;
     use slotward_failover::EventKind;
+    use slotward_topology::Topology;
 
     use super::*;
 

@@ -16,7 +16,7 @@ use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
-use slotward_cluster::Topology;
+use slotward_topology::Topology;
 use tokio_stream::{Stream, StreamExt};
 
 use super::history::{ClusterHistory, events_in};

@@ -14,7 +14,7 @@ use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 use openraft::vote::RaftLeaderId;
 use openraft::{LogId, Membership, Snapshot, SnapshotMeta, Vote};
-use slotward_cluster::{GENERATION_STEP, Topology};
+use slotward_topology::{GENERATION_STEP, Topology};
 use tokio::time::timeout;
 use tonic::Status;
 

@@ -4,11 +4,11 @@ use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use slotward_cluster::Features;
 use slotward_proto::raft::raft_server::Raft as RaftService;
 use slotward_proto::raft::{
     HelloReply, HelloRequest, JoinReply, RaftMessage, Sentinel, SnapshotPiece,
 };
+use slotward_topology::Features;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::formation::{Ask, GroupId};

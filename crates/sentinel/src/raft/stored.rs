@@ -11,7 +11,7 @@
 
 use std::io;
 
-use slotward_cluster::{Features, Topology};
+use slotward_topology::{Features, Topology};
 
 use super::history::ClusterHistory;
 
@@ -84,8 +84,8 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
 
 #[cfg(test)]
 mod tests {
-    use slotward_cluster::{Common, Released};
     use slotward_failover::{ClusterEvent, Entry, EventKind};
+    use slotward_topology::{Common, Released};
 
     use super::*;
 

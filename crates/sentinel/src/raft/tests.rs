@@ -8,8 +8,8 @@ use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
-use slotward_cluster::{CommonKind, Timing};
 use slotward_failover::Entry;
+use slotward_topology::{CommonKind, Timing};
 use slotward_types::Millis;
 
 use super::log::LogStore;

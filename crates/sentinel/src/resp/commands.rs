@@ -1,12 +1,12 @@
 //! The commands of a sentinel: one row each, and those that are not about masters.
 
-use slotward_cluster::{BusTraffic, Seen, Timing, Viewpoint};
 use slotward_commands::{
     Channels, CommandId, Flags, Found, Reach, command_count, command_docs, command_info,
     command_list,
 };
 use slotward_failover::FailoverRequest;
 use slotward_resp::{Args, Protocol, Reply};
+use slotward_topology::{BusTraffic, Seen, Timing, Viewpoint};
 use slotward_types::{Epoch, REDIS_VERSION, UnixMillis, slot_of};
 
 use super::server::Server;
@@ -101,7 +101,7 @@ pub(super) static COMMANDS: &[Row] = &[
 
 static CLUSTER: &[Row] = &[
     Row::new("info", 2, FAST, ("3.0.0", "Describes the cluster."), |call| {
-        let text = slotward_cluster::info(
+        let text = slotward_topology::info(
             &seen(call.view, &call.session.viewpoint),
             true,
             &BusTraffic::default(),
@@ -118,16 +118,16 @@ static CLUSTER: &[Row] = &[
         Ok(())
     }),
     Row::new("nodes", 2, FAST, ("3.0.0", "Describes the nodes, a line each."), |call| {
-        let text = slotward_cluster::nodes(&seen(call.view, &call.session.viewpoint));
+        let text = slotward_topology::nodes(&seen(call.view, &call.session.viewpoint));
         call.reply.verbatim("txt", text.as_bytes());
         Ok(())
     }),
     Row::new("shards", 2, FAST, ("7.0.0", "Describes the shards."), |call| {
-        slotward_cluster::shards(&seen(call.view, &call.session.viewpoint), call.reply);
+        slotward_topology::shards(&seen(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
     Row::new("slots", 2, FAST, ("3.0.0", "Tells who serves which slots."), |call| {
-        slotward_cluster::slots(&seen(call.view, &call.session.viewpoint), call.reply);
+        slotward_topology::slots(&seen(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
 ];
@@ -326,7 +326,7 @@ fn role(call: &mut Call<'_>) -> Handled {
 
 /// Other sentinels say hello here, too.
 fn publish(call: &mut Call<'_>) -> Handled {
-    if &call.args[1] != slotward_monitor::CHANNEL.as_bytes() {
+    if &call.args[1] != slotward_redis_sentinel::CHANNEL.as_bytes() {
         return Err("ERR Only HELLO messages are accepted by Sentinel instances.".into());
     }
     if let Some(text) = text(&call.args[2]) {

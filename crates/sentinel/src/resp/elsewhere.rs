@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use slotward_cluster::Viewpoint;
+use slotward_topology::Viewpoint;
 
 use crate::control::SentinelView;
 

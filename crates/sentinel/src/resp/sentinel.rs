@@ -6,10 +6,10 @@
 //! the group: the rest of what it would forget is in the Raft log and not guessed from gossip. Groups that are
 //! watched as Redis's sentinels do it (`watched`) have all of that, and answer for themselves.
 
-use slotward_cluster::{Node, Shard};
 use slotward_commands::Secrets;
 use slotward_failover::{FailoverMode, FailoverRequest, LinkState, NodeRole, NodeStatus};
-use slotward_monitor::{Fields, Quorum};
+use slotward_redis_sentinel::{Fields, Quorum};
+use slotward_topology::{Node, Shard};
 use slotward_types::glob_match;
 
 use super::commands::{Call, Handled, Then, section, text};

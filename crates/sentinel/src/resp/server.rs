@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use slotward_acl::Users;
-use slotward_cluster::{EndpointType, Viewpoint};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, Reply, Span};
 use slotward_system::SpareDescriptor;
 use slotward_tls::{Handshakes, Tls, Wire};
+use slotward_topology::{EndpointType, Viewpoint};
 use slotward_types::glob_match;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpListener;

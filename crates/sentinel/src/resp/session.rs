@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use slotward_cluster::Viewpoint;
 use slotward_resp::Protocol;
+use slotward_topology::Viewpoint;
 
 /// One client's connection.
 #[derive(Debug, Default)]

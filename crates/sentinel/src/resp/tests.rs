@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use expect_test::{Expect, expect};
-use slotward_cluster::{
-    Cut, ForClients, Health, InSyncSet, Member as Run, Node, NodeKind, Phase, Shard, ShardId,
-    SlotRanges, Takeover, Topology, Viewpoint,
-};
 use slotward_failover::{
     ClusterEvent, EventKind, Heartbeat, History, LinkState, NodeRole, NodeStatus,
 };
 use slotward_resp::{OwnedArgs, Protocol, Reply};
+use slotward_topology::{
+    Cut, ForClients, Health, InSyncSet, Member as Run, Node, NodeKind, Phase, Shard, ShardId,
+    SlotRanges, Takeover, Topology, Viewpoint,
+};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
 use super::commands::{Call, Then, execute};
@@ -66,7 +66,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             lease: Millis(1000),
             serving: role == NodeRole::Master,
             topology: 12,
-            features: slotward_cluster::Features::ALL,
+            features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
             ahead: false,
@@ -134,7 +134,7 @@ fn view() -> SentinelView {
             at_ms: 1000,
             ..ClusterEvent::new(EventKind::Silent, "10.0.0.1:7001 has been silent for 1200 ms")
         }],
-        features: slotward_cluster::Features::ALL,
+        features: slotward_topology::Features::ALL,
         authentication: "open",
     }
 }

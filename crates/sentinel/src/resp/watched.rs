@@ -1,10 +1,10 @@
 //! What can be said about groups that are watched as Redis's sentinels do it, and to other sentinels.
 
 use slotward_acl::{DEFAULT, Defaults};
-use slotward_cluster::{Member, Shard};
 use slotward_config::{SentinelLines, bytes_of, text_of};
 use slotward_failover::Entry;
-use slotward_monitor::{Address, FailoverRefused, Fields, Verdict};
+use slotward_redis_sentinel::{Address, FailoverRefused, Fields, Verdict};
+use slotward_topology::{Member, Shard};
 use slotward_types::{Epoch, Millis, NodeId, glob_match_nocase};
 
 use super::commands::{Call, Handled, Then, printable, text};

@@ -14,7 +14,7 @@ use slotward_config::{
     Config, Lines, SentinelLines, bytes_of, for_redis, included_masters_changed, included_users,
     rewrite_only, text_of,
 };
-use slotward_monitor::{Address, Memory, Monitor};
+use slotward_redis_sentinel::{Address, Memory, Monitor};
 
 use crate::disk;
 

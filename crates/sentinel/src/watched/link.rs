@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use slotward_client::RespClient;
 use slotward_config::Config;
-use slotward_monitor::{Address, CHANNEL, Ends, Event, LinkId, Question, To};
+use slotward_redis_sentinel::{Address, CHANNEL, Ends, Event, LinkId, Question, To};
 use slotward_resp::Value;
 use slotward_tls::{Tls, Wire};
 use tokio::sync::mpsc::UnboundedReceiver;

@@ -1,5 +1,5 @@
 //! Groups of servers that are no Slotward nodes, or are not to belong to the sentinels' log: the shell
-//! around [`slotward_monitor::Monitor`].
+//! around [`slotward_redis_sentinel::Monitor`].
 //!
 //! Clients' tasks, connections and the clock all call [`Watched::with`], which performs what follows
 //! before anybody else may call: so a vote is on disk before the answer leaves.
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use slotward_config::{Config, SentinelLines};
-use slotward_monitor::{
+use slotward_redis_sentinel::{
     Address, Effect, Event, GroupMemory, LinkId, Monitor, Myself, Question, Survey, To,
 };
 use slotward_tls::Tls;

@@ -1,7 +1,7 @@
 //! From what the settings say about a group to how it is watched.
 
 use slotward_config::Monitor;
-use slotward_monitor::{Address, GroupMemory, Settings};
+use slotward_redis_sentinel::{Address, GroupMemory, Settings};
 use slotward_types::{Millis, NodeId};
 
 /// What Redis's sentinels do where nothing is told.

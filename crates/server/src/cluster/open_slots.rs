@@ -12,10 +12,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use slotward_cluster::{OpenSlot, Route, SlotMap, SlotRanges};
 use slotward_commands::{CmdError, CommandId, Flags};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_resp::Args;
+use slotward_topology::{OpenSlot, Route, SlotMap, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 use crate::execution::execute::ExecutionContext;

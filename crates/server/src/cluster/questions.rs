@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_client::RespClient;
-use slotward_cluster::SlotRanges;
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, Value, encode_command};
+use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};

@@ -1,8 +1,8 @@
 //! `CLUSTER` and the connection's part in a cluster. What asks for a change becomes a proposal to
 //! whoever decides (the sentinels, or the node itself where it is alone).
 
-use slotward_cluster::{Seen, SlotMap};
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
+use slotward_topology::{Seen, SlotMap};
 use slotward_types::{NodeId, Slot, slot_of};
 
 use super::setslot::setslot;
@@ -447,14 +447,14 @@ fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
     seen(call, |seen, call, _| {
         let traffic = call.node.pubsub.links.traffic();
-        let text = slotward_cluster::info(seen, full_coverage, &traffic);
+        let text = slotward_topology::info(seen, full_coverage, &traffic);
         call.reply.verbatim("txt", text.as_bytes());
     })
 }
 
 fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
     seen(call, |seen, call, _| {
-        let mut text = slotward_cluster::nodes(seen);
+        let mut text = slotward_topology::nodes(seen);
         let open = call.node.open_slots.shown();
         if let Some(line) = text.find("myself").filter(|_| !open.is_empty()) {
             let end = text[line..].find('\n').map_or(text.len(), |end| line + end);
@@ -465,16 +465,16 @@ fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn slots(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| slotward_cluster::slots(seen, call.reply))
+    seen(call, |seen, call, _| slotward_topology::slots(seen, call.reply))
 }
 
 fn shards(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| slotward_cluster::shards(seen, call.reply))
+    seen(call, |seen, call, _| slotward_topology::shards(seen, call.reply))
 }
 
 fn links(call: &mut NodeCall<'_>) -> CommandResult {
     needs_cluster(call)?;
-    slotward_cluster::links(&call.node.pubsub.links.shown(), call.reply);
+    slotward_topology::links(&call.node.pubsub.links.shown(), call.reply);
     Ok(())
 }
 
@@ -499,7 +499,7 @@ fn myshardid(call: &mut NodeCall<'_>) -> CommandResult {
 fn replicas(call: &mut NodeCall<'_>) -> CommandResult {
     seen(call, |seen, call, _| {
         let node = call.argv.get(2).unwrap_or_default();
-        slotward_cluster::replicas(seen, node, call.reply).map_err(text_error)
+        slotward_topology::replicas(seen, node, call.reply).map_err(text_error)
     })?
 }
 

@@ -9,9 +9,9 @@ use slotward_resp::Protocol;
 use slotward_types::Slot;
 
 use super::{ADMIN, debug_data, row};
-use crate::durability::aof;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
+use crate::persistence::aof;
 
 /// Rows of the family.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(

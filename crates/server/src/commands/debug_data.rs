@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use slotward_commands::CmdError;
 use slotward_keyspace::{Keyspace, StrBuf, Value};
-use slotward_persist::Disk;
+use slotward_persistence::Disk;
 use slotward_types::Millis;
 use tokio::sync::oneshot;
 
-use crate::durability::load::{self, Counts, Due, LoadError};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
+use crate::persistence::load::{self, Counts, Due, LoadError};
 use crate::platform::clock;
 use crate::services::pause::Paused;
-use crate::{durability::saves, execution::script};
+use crate::{execution::script, persistence::saves};
 
 /// How long others wait for a reload at most.
 const RELOAD_MAX: Duration = Duration::from_secs(3600);

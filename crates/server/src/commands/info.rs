@@ -5,20 +5,20 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use slotward_cluster::Viewpoint;
 use slotward_commands::{CommandId, Random};
 use slotward_keyspace::DbIndex;
+use slotward_topology::Viewpoint;
 
 use crate::commands::module::BUILT_IN;
-use crate::durability::saves::Begun;
 use crate::node::Node;
+use crate::persistence::saves::Begun;
 use crate::platform::memory::{self, human};
+use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
 use crate::services::clients::Crowd;
 use crate::services::lifetimes::Lifetimes;
 use crate::services::pause::Paused;
 use crate::services::pubsub::Scope;
-use crate::services::search::commands::write_summary;
 use crate::services::stats::Totals;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
@@ -424,7 +424,7 @@ fn persistence(seen: &Seen<'_>, out: &mut String) {
     for (name, value) in PERSISTENCE.iter().chain(loading) {
         let _infallible = write!(out, "{name}:{}\r\n", value(seen));
     }
-    for (name, value) in crate::durability::aof::fields(seen.node) {
+    for (name, value) in crate::persistence::aof::fields(seen.node) {
         let _infallible = write!(out, "{name}:{value}\r\n");
     }
 }
@@ -686,7 +686,7 @@ fn for_metrics(seen: &Seen<'_>, out: &mut String) {
     if node.is_cluster() {
         let map = node.slot_map.load();
         let (health, client) = (crate::cluster::control::health(node), Viewpoint::default());
-        let about = slotward_cluster::Seen {
+        let about = slotward_topology::Seen {
             topology: map.topology(),
             viewer: map.me(),
             health: &health,
@@ -694,7 +694,7 @@ fn for_metrics(seen: &Seen<'_>, out: &mut String) {
             client: &client,
         };
         let full = live.settings.cluster_require_full_coverage;
-        out.push_str(&slotward_cluster::info(&about, full, &node.pubsub.links.traffic()));
+        out.push_str(&slotward_topology::info(&about, full, &node.pubsub.links.traffic()));
     }
 }
 

@@ -6,9 +6,9 @@ use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
 use slotward_types::{Slot, glob_match};
 
 use super::{db_index, row};
-use crate::durability::saves;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
+use crate::persistence::saves;
 
 /// Slots that a command over all of them goes through before other connections of its worker have a turn.
 pub(super) const SLOTS_PER_TURN: usize = 64;

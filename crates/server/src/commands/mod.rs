@@ -54,7 +54,7 @@ pub(crate) fn all() -> Vec<&'static [NodeCommand]> {
         crate::services::acl::COMMANDS,
         crate::services::observe::COMMANDS,
         crate::services::pubsub::COMMANDS,
-        crate::services::search::commands::COMMANDS,
+        crate::search::commands::COMMANDS,
         crate::replication::COMMANDS,
         crate::execution::script::COMMANDS,
     ]

@@ -3,8 +3,8 @@
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
 
 use super::{ANYTIME, row};
-use crate::durability::saves;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::persistence::saves;
 
 const OPERATOR: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
 

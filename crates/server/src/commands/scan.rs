@@ -5,9 +5,9 @@
 
 use std::sync::OnceLock;
 
-use slotward_cluster::Route;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
 use slotward_keyspace::DbIndex;
+use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of};
 
 use super::cluster::needs_cluster;

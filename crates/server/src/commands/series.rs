@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use slotward_cluster::SlotRanges;
 use slotward_commands::{
     Arg, CmdError, Command, Flags, FoundSeries, Group, Indirect, SeriesForm, SeriesSearch,
 };
 use slotward_resp::{Args, OwnedArgs};
+use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
 
 use super::keyspace::SLOTS_PER_TURN;

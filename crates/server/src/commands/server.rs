@@ -8,7 +8,7 @@ use slotward_commands::{
 use super::{ADMIN, ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::shutdown::Wish;
-use crate::{commands::info, durability::aof, execution::audit, platform::clock};
+use crate::{commands::info, execution::audit, persistence::aof, platform::clock};
 
 const fn server(
     name: &'static str,

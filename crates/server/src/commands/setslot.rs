@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use slotward_cluster::OpenSlot;
 use slotward_commands::CmdError;
+use slotward_topology::OpenSlot;
 
 use slotward_types::{NodeId, Slot};
 

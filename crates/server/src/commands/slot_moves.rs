@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use slotward_cluster::{MoveId, SlotRanges};
 use slotward_commands::CmdError;
+use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 use super::cluster::{needs_cluster, text_error};

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_cluster::{Member, MoveId};
 use slotward_commands::{Arg, CmdError, Command, Flags, Group, Secrets, SeriesSearch};
 use slotward_config::{REDACTED, SetError, bytes_of, text_of};
 use slotward_failover::StageKey;
+use slotward_topology::{Member, MoveId};
 use slotward_types::{Epoch, Incarnation};
 
 use super::config::is_secret;
@@ -15,8 +15,8 @@ use crate::cluster::moves;
 use crate::cluster::questions::{self, Question as _};
 use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::search::commands::questions as search;
 use crate::services::pubsub::{Scope, relay};
-use crate::services::search::commands::questions as search;
 
 /// A command that only nodes, sentinels and operators' tools use.
 const fn sub(

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
 use parking_lot::Mutex;
-use slotward_cluster::Member;
 use slotward_failover::HighWater;
 use slotward_resp::decode_value;
+use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
 use crate::execution::conn::{Conn, End};

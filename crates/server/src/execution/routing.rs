@@ -1,7 +1,7 @@
 //! Whether a slot is served here, and where its clients go if it is not.
 
-use slotward_cluster::{ClusterDown, Route, SlotMap};
 use slotward_commands::{CmdError, Flags};
+use slotward_topology::{ClusterDown, Route, SlotMap};
 use slotward_types::Slot;
 
 use crate::execution::execute::ExecutionContext;
@@ -61,7 +61,7 @@ impl ExecutionContext<'_> {
             [slot] if self.node.served.contains(*slot) => Ok(()),
             [slot] => self.route(*slot, flags),
             _ if self.admission.live.settings.cluster_enabled => {
-                Err(CmdError::text(slotward_cluster::CROSS_SLOT))
+                Err(CmdError::text(slotward_topology::CROSS_SLOT))
             }
             _ => Ok(()),
         }

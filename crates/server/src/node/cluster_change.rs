@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use slotward_cluster::{CommonKind, MoveId, SlotRanges};
 use slotward_failover::Rejected;
+use slotward_topology::{CommonKind, MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 /// How long a change that was made for an older version is made anew, and how often.
@@ -36,7 +36,7 @@ pub(crate) enum ClusterChange {
     /// `SETSLOT … MIGRATING|IMPORTING|STABLE`.
     OpenSlot {
         slot: Slot,
-        open: Option<slotward_cluster::OpenSlot>,
+        open: Option<slotward_topology::OpenSlot>,
     },
     Replicate(NodeId),
     Forget(NodeId),

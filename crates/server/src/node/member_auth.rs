@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_auth::{Challenge, Credentials, Mode};
 use slotward_client::RespClient;
-use slotward_cluster::Common;
+use slotward_topology::Common;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{ANSWER_PATIENCE, Node};

@@ -17,19 +17,16 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use slotward_client::RespClient;
-use slotward_cluster::SlotMap;
 use slotward_commands::Removal;
 use slotward_config::{Config, Settings};
 use slotward_keyspace::{Db, ExpiredFields, ExpiryPolicy, Keyspace};
+use slotward_topology::SlotMap;
 use slotward_types::Slot;
 use tokio::runtime::Handle;
 
 use crate::cluster::control::{self, ControlHandle, HostSentinel, Hosting, Meeting, SentinelGroup};
 use crate::cluster::moves::Moves;
 use crate::cluster::open_slots::OpenSlots;
-use crate::durability::aof::Aof;
-use crate::durability::loading::Loading;
-use crate::durability::saves::Saves;
 use crate::execution::call::CommandTable;
 use crate::execution::expiry::Rota;
 use crate::execution::in_sync::InSync;
@@ -39,12 +36,16 @@ use crate::execution::worker::{Inbox, Job, Worker};
 use crate::node::live::{Live, database_count};
 use crate::node::role::{RoleView, RoleWord, ServedSlots};
 use crate::node::shutdown::Shutdown;
+use crate::persistence::aof::Aof;
+use crate::persistence::loading::Loading;
+use crate::persistence::saves::Saves;
 use crate::platform::barrier::Barrier;
 use crate::platform::clock;
 use crate::platform::lazy_free::LazyFree;
 use crate::platform::memory;
 use crate::platform::stream::Stream;
 use crate::replication::Replication;
+use crate::search::Search;
 use crate::services::acl::Acl;
 use crate::services::cached_sockets::CachedSockets;
 use crate::services::client_eviction;
@@ -58,7 +59,6 @@ use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
 use crate::services::pubsub::PubSub;
 use crate::services::rollback::Rollbacks;
-use crate::services::search::Search;
 use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
@@ -463,7 +463,7 @@ impl Node {
     /// Whether keys and shard channels of this slot are read here: by its master and by its replicas.
     pub(crate) fn may_read(&self, slot: Slot) -> bool {
         self.served.contains(slot)
-            || self.slot_map.load().route(slot, true, false) == slotward_cluster::Route::Serve
+            || self.slot_map.load().route(slot, true, false) == slotward_topology::Route::Serve
     }
 
     /// Connects to another server, under TLS if `secured`.

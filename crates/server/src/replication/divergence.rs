@@ -6,9 +6,9 @@ use slotward_keyspace::DbIndex;
 use slotward_replication::{Resume, StreamLimits, StreamParser};
 use slotward_types::{Epoch, ReplOffset};
 
-use crate::durability::aof;
-use crate::durability::rollback::{self, Commands};
 use crate::node::Node;
+use crate::persistence::aof;
+use crate::persistence::rollback::{self, Commands};
 
 /// A longer tail is not copied from the backlog in one piece.
 const TAIL_BYTES_MAX: u64 = 256 << 20;

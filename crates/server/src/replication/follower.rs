@@ -19,11 +19,11 @@ use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::durability::load::LoadError;
 use crate::execution::apply::Unapplied;
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::replication::bulk::Inbound;

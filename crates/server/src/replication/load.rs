@@ -6,10 +6,10 @@ use std::sync::Arc;
 use slotward_keyspace::Keyspace;
 use tokio::sync::oneshot;
 
-use crate::durability::load::{self, About, Counts, Due, LoadError};
 use crate::node::live::Live;
+use crate::persistence::load::{self, About, Counts, Due, LoadError};
 use crate::platform::threads::stand_far_back;
-use crate::services::search::stored::StoredSearch;
+use crate::search::stored::StoredSearch;
 
 /// Threads that load. The old copy is served meanwhile: not all cores.
 const THREADS: usize = 2;

@@ -31,7 +31,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
-use slotward_cluster::ShardId;
 use slotward_config::Settings;
 use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
@@ -40,11 +39,12 @@ use slotward_replication::{
     Batch, FrameReader, Log, LogReader, Member, Retention, StreamPoint, Target,
 };
 use slotward_resp::Args;
+use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, Slot};
 
-use crate::durability::aof::Phase;
 use crate::execution::in_sync::SlotEnds;
 use crate::node::Node;
+use crate::persistence::aof::Phase;
 use crate::platform::random::random_id;
 
 pub(crate) use commands::COMMANDS;
@@ -62,9 +62,9 @@ pub(crate) struct FollowOrder {
     /// The epoch of the shard.
     pub(crate) epoch: Epoch,
     /// The master.
-    pub(crate) master: slotward_cluster::Member,
+    pub(crate) master: slotward_topology::Member,
     /// This node.
-    pub(crate) us: slotward_cluster::Member,
+    pub(crate) us: slotward_topology::Member,
     /// Where the master is: host…
     pub(crate) host: String,
     /// …and port.
@@ -454,7 +454,7 @@ impl Replication {
     /// Follows a master of a managed shard. Gives the end of the log at the moment from which
     /// nothing of this node's own is appended any more.
     pub(crate) async fn follow(&self, node: &Node, order: FollowOrder) -> ReplOffset {
-        let member = |member: slotward_cluster::Member| Member {
+        let member = |member: slotward_topology::Member| Member {
             node: member.node,
             incarnation: member.incarnation,
             epoch: order.epoch,
@@ -475,7 +475,7 @@ impl Replication {
     pub(crate) async fn become_master(
         &self,
         node: &Node,
-        us: slotward_cluster::Member,
+        us: slotward_topology::Member,
         epoch: Epoch,
     ) {
         let us = Member { node: us.node, incarnation: us.incarnation, epoch };

@@ -24,10 +24,10 @@ use socket2::SockRef;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
-use crate::durability::snapshot::Prepared;
 use crate::execution::conn::DetachedConnection;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::snapshot::Prepared;
 use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
@@ -301,7 +301,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
     }
     // Before the connection is closed, which the replica may take for the end of this process.
     if let Some(member) = replica.peer.member.filter(|_| !closed_there) {
-        let of = slotward_cluster::Member { node: member.node, incarnation: member.incarnation };
+        let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         node.replication.tell(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
     }
 }
@@ -845,7 +845,7 @@ impl Session {
         self.node.replication.replicas.acked.notify_waiters();
         let Some(member) = self.replica.peer.member else { return Ok(()) };
         let epoch = member.epoch;
-        let from = slotward_cluster::Member { node: member.node, incarnation: member.incarnation };
+        let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         let on_disk = self.node.live.load().settings.insync_durable;
         let held = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
         self.node.in_sync.on_ack(epoch, from, held);

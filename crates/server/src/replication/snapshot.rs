@@ -15,8 +15,8 @@ use slotward_rdb::Dialect;
 use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::durability::snapshot::{Prepared, Pressure, Progress, Snapshot};
 use crate::node::Node;
+use crate::persistence::snapshot::{Prepared, Pressure, Progress, Snapshot};
 use crate::platform::clock;
 use crate::platform::random::{random_bytes, random_id};
 use crate::platform::threads::stand_back;

@@ -129,7 +129,7 @@ impl Streaming<'_> {
                     (stamp, self.follower.order.members)
                 {
                     self.follower.node.replication.tell(NodeEvent::LeasePing(LeasePing {
-                        from: slotward_cluster::Member {
+                        from: slotward_topology::Member {
                             node: master.node,
                             incarnation: master.incarnation,
                         },

@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_cluster::SlotRanges;
+use slotward_topology::SlotRanges;
 use slotward_types::{Millis, UnixMillis};
 
 use super::Replication;

@@ -16,8 +16,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
-use slotward_cluster::{EndpointType, Viewpoint};
 use slotward_config::{BufferLimit, Settings};
+use slotward_topology::{EndpointType, Viewpoint};
 use slotward_types::{Millis, UnixMillis};
 
 use crate::platform::clock;

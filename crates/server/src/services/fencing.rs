@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_cluster::{ShardId, Topology};
+use slotward_topology::{ShardId, Topology};
 use slotward_types::{Epoch, NodeId};
 
 /// The error for keys with an outdated token.

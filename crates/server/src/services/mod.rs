@@ -16,7 +16,6 @@ pub(crate) mod pressure;
 pub(crate) mod pubsub;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;
-pub(crate) mod search;
 pub(crate) mod stalls;
 pub(crate) mod stats;
 pub(crate) mod tls;

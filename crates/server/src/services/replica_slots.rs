@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_cluster::{SlotMap, SlotRanges};
+use slotward_topology::{SlotMap, SlotRanges};
 use slotward_types::{Millis, Slot};
 
 /// What a replica needs to keep `CLIENT MAX-STALENESS` during slot moves.

@@ -4,7 +4,7 @@
 //! rollback/<created, ms since 1970>-<reason>-<port>-<what it holds>.<aof or rdb>
 //! ```
 //!
-//! `durability/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
+//! `persistence/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use slotward_cluster::Topology;
 use slotward_config::Settings;
+use slotward_topology::Topology;
 use slotward_types::UnixMillis;
 
 /// The most that one `SLOTWARD ROLLBACK READ` returns.

@@ -1,7 +1,7 @@
 //! What is promised, and looked after at every step.
 
-use slotward_cluster::ShardId;
 use slotward_failover::Admission;
+use slotward_topology::ShardId;
 use slotward_types::Slot;
 
 use super::world::{SLOTS, World, real};

@@ -21,8 +21,8 @@ pub use world::Report;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use slotward_cluster::{MoveId, ShardId};
 use slotward_failover::{Entry, Plant};
+use slotward_topology::{MoveId, ShardId};
 
 use crate::Random;
 use world::{SLOTS, World, index_of};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{Member, MoveId, ShardId, SlotRanges};
 use slotward_failover::{MoveConfig, MoveData, MoveMachine, MoveRecord, Piece, StageKey};
+use slotward_topology::{Member, MoveId, ShardId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
 /// Which writes each slot has seen.

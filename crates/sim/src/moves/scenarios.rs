@@ -4,8 +4,8 @@
 //! Shard 1 is n0 (master) and n1 with slots 0 to 2, shard 2 is n2 and n3 with slots 3 to 5. In each
 //! story slot 0 moves from shard 1 to shard 2.
 
-use slotward_cluster::MoveId;
 use slotward_failover::{Admission, Entry, Piece, Plant, StageKey, plant};
+use slotward_topology::MoveId;
 use slotward_types::{Epoch, ReplOffset};
 
 use super::world::{Flight, Report, World, real, shard};

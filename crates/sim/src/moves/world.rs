@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_cluster::{ForClients, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
 use slotward_failover::{
     Admission, Basis, Entry, MoveConfig, MoveEffect, MoveEvent, MoveRecord, Piece, Plant,
     Registration, StageKey, apply, planted,
 };
+use slotward_topology::{ForClients, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, Slot};
 
 use super::node::{Data, Node, Record, Reply, What};

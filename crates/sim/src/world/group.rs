@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use slotward_cluster::{ShardId, Timing, Topology};
 use slotward_failover::{Basis, Entry, NodeEvent, Outcome, ProposalId, SentinelEvent, apply};
+use slotward_topology::{ShardId, Timing, Topology};
 
 use super::{Event, MS, Proc, Thing, World};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use slotward_cluster::Topology;
 use slotward_failover::{ToNode, ToSentinel};
 use slotward_proto::{FromNode, FromSentinel, control};
+use slotward_topology::Topology;
 
 use super::{Event, Proc};
 

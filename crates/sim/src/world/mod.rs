@@ -17,11 +17,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-use slotward_cluster::{ShardId, Timing, Topology};
 use slotward_failover::{
     Basis, NodeEvent, NodeMachine, NodeState, PersistId, Revocations, SentinelEvent, SentinelId,
     SentinelMachine, ToNode, ToSentinel,
 };
+use slotward_topology::{ShardId, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId};
 
 use crate::check::Watch;
@@ -365,9 +365,9 @@ impl World {
         )
     }
 
-    fn member(&self, proc: Proc) -> slotward_cluster::Member {
+    fn member(&self, proc: Proc) -> slotward_topology::Member {
         let incarnation = Incarnation(self.procs[proc].disk.incarnation);
-        slotward_cluster::Member { node: node_id(proc), incarnation }
+        slotward_topology::Member { node: node_id(proc), incarnation }
     }
 
     // --- time
@@ -495,7 +495,7 @@ impl World {
                 let voters = (0..self.group.voters).map(|s| SentinelId(s as u64)).collect();
                 let leader = Some(SentinelId(self.group.leader as u64));
                 self.step_sentinel(proc, SentinelEvent::Leader { leader, voters });
-                self.step_sentinel(proc, SentinelEvent::Features(slotward_cluster::Features::ALL));
+                self.step_sentinel(proc, SentinelEvent::Features(slotward_topology::Features::ALL));
             }
             Event::Sentinel(event) => self.step_sentinel(proc, event),
             Event::Node(event) => self.step_node(proc, event),

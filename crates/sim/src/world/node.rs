@@ -1,10 +1,10 @@
 //! What a node's shell does with its machine's effects.
 
-use slotward_cluster::{ForClients, NodeKind};
 use slotward_failover::{
     DataPlane, NodeConfig, NodeEffect, NodeEvent, NodeMachine, Registration, SentinelId, ToNode,
     ToSentinel,
 };
+use slotward_topology::{ForClients, NodeKind};
 use slotward_types::Millis;
 
 use super::net::ConnId;

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use slotward_cluster::Member;
 use slotward_failover::{HaltId, HighWater, LeaseAck, LeasePing, NodeEvent, Plant, planted};
 use slotward_replication::{
     Granted, Handshake, Introduction, Log, Member as LinkMember, Peer, Replconf, Resume, Retention,
     Target, parse_psync,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
+use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use super::net::ConnId;

@@ -29,7 +29,7 @@ impl World {
     }
 
     /// The present run of the node.
-    pub(crate) fn run_of(&self, node: Proc) -> slotward_cluster::Member {
+    pub(crate) fn run_of(&self, node: Proc) -> slotward_topology::Member {
         self.member(node)
     }
 
@@ -155,7 +155,7 @@ impl World {
         text
     }
 
-    fn run_name(&self, member: slotward_cluster::Member) -> String {
+    fn run_name(&self, member: slotward_topology::Member) -> String {
         format!("{}#{}", self.name(self.proc_of(member.node)), member.incarnation.0)
     }
 

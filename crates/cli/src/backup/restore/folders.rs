@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use slotward_keyspace::{DbIndex, EntryRef};
-use slotward_persist::Replacement;
+use slotward_persistence::Replacement;
 use slotward_rdb::{Entry, Form, Preamble, Writer};
 use slotward_system::{Folder, sync_folder};
 use slotward_types::{Slot, UnixMillis, slot_of};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use jiff::Timestamp;
-use slotward_cluster::SlotRanges;
+use slotward_topology::SlotRanges;
 
 use super::Options;
 use crate::backup::archive::{Archive, FileSeal};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use slotward_persist::{Disk, Replacement};
+use slotward_persistence::{Disk, Replacement};
 use slotward_system::{Folder, sync_folder};
 
 use super::{Kept, Store, Upload};

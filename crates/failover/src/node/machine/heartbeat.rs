@@ -1,6 +1,6 @@
 //! The heartbeats that a node sends to its sentinels and, as a master, to its replicas.
 
-use slotward_cluster::Features;
+use slotward_topology::Features;
 use slotward_types::{Epoch, Millis};
 
 use super::{Acting, NodeMachine};

@@ -1,6 +1,6 @@
 //! How a node becomes a plain server when its group is released.
 
-use slotward_cluster::{NodeKind, Released};
+use slotward_topology::{NodeKind, Released};
 use slotward_types::Millis;
 
 use super::{Acting, NodeMachine};
@@ -46,7 +46,7 @@ impl NodeMachine {
 mod tests {
     use std::sync::Arc;
 
-    use slotward_cluster::{ForClients, FormerMaster, Member, ShardId, Topology};
+    use slotward_topology::{ForClients, FormerMaster, Member, ShardId, Topology};
     use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
     use super::*;

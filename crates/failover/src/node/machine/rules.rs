@@ -1,6 +1,6 @@
 //! What the rules (docs/failover.md) ask of a node, each condition by itself. Bugs that simulations plant are here.
 
-use slotward_cluster::Shard;
+use slotward_topology::Shard;
 use slotward_types::{Epoch, Millis};
 
 use super::{NodeMachine, NodeState};

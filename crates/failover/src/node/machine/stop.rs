@@ -1,6 +1,6 @@
 //! How a node leaves its shard in order.
 
-use slotward_cluster::ShardId;
+use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis};
 
 use super::{Acting, NodeMachine};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_cluster::{ForClients, NodeKind, ShardId};
+use slotward_topology::{ForClients, NodeKind, ShardId};
 use slotward_types::{Incarnation, NodeId};
 
 use super::*;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use slotward_cluster::{CommonKind, Health, Released, Takeover, Topology};
 use slotward_config::SentinelAddress;
 use slotward_failover::{
     DataPlane, Entry, FailoverMode, MoveEvent, NodeConfig, NodeEffect, NodeEvent, NodeMachine,
@@ -17,6 +16,7 @@ use slotward_failover::{
 };
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
+use slotward_topology::{CommonKind, Health, Released, Takeover, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;

@@ -3,9 +3,9 @@
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
-use slotward_cluster::{Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_failover::{Entry, FailoverMode, NodeRole};
 use slotward_keyspace::{DbIndex, DbSet};
+use slotward_topology::{Features, Liveness, Member, OpenSlot, Shard, SlotRanges, Topology};
 use slotward_types::{Epoch, NodeId, Slot};
 
 use super::{ClusterChange, agent};

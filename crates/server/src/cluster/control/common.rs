@@ -1,8 +1,8 @@
 //! What all nodes have alike is changed: the sentinels' log has it as a whole, and whoever changes it says which
 //! version that replaces.
 
-use slotward_cluster::CommonKind;
 use slotward_commands::CmdError;
+use slotward_topology::CommonKind;
 
 use super::ClusterChange;
 use crate::node::Node;

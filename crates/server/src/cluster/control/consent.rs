@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_cluster::{Shard, Topology};
+use slotward_topology::{Shard, Topology};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Masters that gave away their last slot: with their replicas they follow whoever got it, as in Redis, and are of
 //! use again.
 
-use slotward_cluster::{Shard, ShardId, SlotRanges, Topology};
+use slotward_topology::{Shard, ShardId, SlotRanges, Topology};
 use slotward_types::{Millis, NodeId};
 
 /// For how long a master has to be without slots: whoever empties it may be about to remove it.
@@ -52,7 +52,7 @@ impl Emptied {
 
 #[cfg(test)]
 mod tests {
-    use slotward_cluster::Move;
+    use slotward_topology::Move;
     use slotward_types::Epoch;
 
     use super::super::orphans::tests::{id, shard};

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_cluster::CommonKind;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::Entry;
+use slotward_topology::CommonKind;
 use slotward_types::{Epoch, Millis, NodeId};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;

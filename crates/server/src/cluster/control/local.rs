@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_cluster::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_failover::{Basis, Entry, NodeRole, Registration, Rejected, apply};
+use slotward_topology::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_types::Epoch;
 
 use super::state_file::StateFile;
@@ -161,7 +161,7 @@ impl LocalAuthority {
             topology: Some(&topology),
             me: self.me,
             role: NodeRole::Master,
-            features: slotward_cluster::Features::NONE,
+            features: slotward_topology::Features::NONE,
         };
         match changes::plan(&view, change)? {
             changes::Plan::Done(answer) => Ok(answer),

@@ -33,9 +33,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
-use slotward_cluster::{ForClients, Health, Member, NodeKind, Topology};
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::{Entry, NodeConfig, NodeState, Registration};
+use slotward_topology::{ForClients, Health, Member, NodeKind, Topology};
 use slotward_types::{Epoch, Millis, NodeId};
 use tokio::sync::{mpsc, oneshot};
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_cluster::{Common, CommonKind, Member, Released, SlotMap, Topology};
 use slotward_failover::{HaltId, MoveEvent, NodeEvent, Registration};
+use slotward_topology::{Common, CommonKind, Member, Released, SlotMap, Topology};
 use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
@@ -14,9 +14,9 @@ use super::agent::Input;
 use super::{NotChanged, changes, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
-use crate::durability::rollback;
 use crate::execution::{self, blocking};
 use crate::node::Node;
+use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::replication::FollowOrder;
 use crate::services::acl;

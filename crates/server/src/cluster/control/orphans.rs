@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use slotward_cluster::{Health, Liveness, Shard, ShardId, Topology};
+use slotward_topology::{Health, Liveness, Shard, ShardId, Topology};
 use slotward_types::{Millis, NodeId};
 
 /// For how long a master has to be without replicas: they may only be starting again.
@@ -58,7 +58,7 @@ impl Orphans {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use slotward_cluster::{
+    use slotward_topology::{
         ForClients, InSyncSet, Member, Node, NodeHealth, NodeKind, Phase, SlotRanges,
     };
     use slotward_types::{Epoch, Incarnation};

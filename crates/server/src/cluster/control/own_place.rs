@@ -1,7 +1,7 @@
 //! A node that has lost its folder is a new one to its cluster. It takes the place of the one that it was: that of the
 //! failed node at its own address.
 
-use slotward_cluster::{Health, Liveness, Node, Topology};
+use slotward_topology::{Health, Liveness, Node, Topology};
 use slotward_types::NodeId;
 
 use super::ClusterChange;
@@ -37,7 +37,7 @@ pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use slotward_cluster::{ForClients, NodeHealth, NodeKind, ShardId};
+    use slotward_topology::{ForClients, NodeHealth, NodeKind, ShardId};
     use slotward_types::{Epoch, Incarnation};
 
     use super::super::orphans::tests::{id, shard};

@@ -14,8 +14,8 @@ use std::fmt::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-use slotward_cluster::{FormerMaster, Released, SlotMap, Topology};
 use slotward_config::{Config, Settings};
+use slotward_topology::{FormerMaster, Released, SlotMap, Topology};
 use slotward_types::NodeId;
 use tokio::sync::oneshot;
 
@@ -168,7 +168,7 @@ pub(crate) async fn leave(node: &Node, master: Option<(String, u16)>) -> Result<
         Some((host, port)) => (host, port, NodeId::from_bytes([0; 20])),
         None => (String::new(), 0, me),
     };
-    let member = slotward_cluster::Member { node: whose, incarnation: Default::default() };
+    let member = slotward_topology::Member { node: whose, incarnation: Default::default() };
     let former = FormerMaster { member, host, port, tls_port: 0 };
     let released = Released { epoch: Default::default(), master: Some(former) };
     let (to, answer) = oneshot::channel();

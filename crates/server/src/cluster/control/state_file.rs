@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_cluster::{Member, ShardId};
 use slotward_failover::NodeState;
+use slotward_topology::{Member, ShardId};
 use slotward_types::{Epoch, Incarnation, NodeId};
 
 use crate::platform::clock;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_auth::{Connector, Keyring};
-use slotward_cluster::{Member, Topology};
 use slotward_config::SentinelAddress;
 use slotward_failover::{Entry, NodeEvent, Outcome, ToSentinel};
 use slotward_proto::control::control_client::ControlClient;
@@ -14,6 +13,7 @@ use slotward_proto::control::{
     ProposeRequest, RebuildRequest,
 };
 use slotward_proto::{FromNode, FromSentinel};
+use slotward_topology::{Member, Topology};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use slotward_cluster::{Route, SlotMap, Topology};
 use slotward_config::Config;
 use slotward_failover::NodeRole;
+use slotward_topology::{Route, SlotMap, Topology};
 use slotward_types::{Epoch, Incarnation, NodeId, Slot};
 
 use super::changes::{ChangeContext, Plan, plan};
@@ -149,7 +149,7 @@ fn what_needs_no_sentinel_to_be_refused() {
         topology: None,
         me: me(),
         role: NodeRole::Master,
-        features: slotward_cluster::Features::ALL,
+        features: slotward_topology::Features::ALL,
     };
     let refused = |change| plan(&view, change).unwrap_err();
     let failover = |force| ClusterChange::Failover { force, takeover: false };
@@ -163,7 +163,7 @@ fn what_needs_no_sentinel_to_be_refused() {
         topology: None,
         me: me(),
         role: NodeRole::Master,
-        features: slotward_cluster::Features::ALL,
+        features: slotward_topology::Features::ALL,
     };
     let nothing = plan(&view, ClusterChange::FlushSlots);
     assert!(matches!(nothing, Ok(Plan::Done(answer)) if answer == "OK"));

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_cluster::Topology;
+use slotward_topology::Topology;
 use tokio::sync::watch;
 
 /// Between two writes. Changes in between are written together.

@@ -6,9 +6,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_cluster::{CommonKind, Liveness, SlotRanges};
 use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs};
+use slotward_topology::{CommonKind, Liveness, SlotRanges};
 
 use super::health;
 use crate::cluster::questions::{Answer, Question, ask_nodes};

@@ -4,15 +4,15 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use slotward_cluster::SlotRanges;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::OwnedArgs;
+use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
 use super::BREATH;
-use crate::durability::rollback;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::rollback;
 use crate::{cluster::control, platform::clock};
 
 /// Between two looks whether a lease is back.

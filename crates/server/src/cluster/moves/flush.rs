@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use slotward_types::{ReplOffset, Slot};
 
-use crate::durability::{aof, saves};
 use crate::node::Node;
+use crate::persistence::{aof, saves};
 
 /// Between two looks whether another snapshot has ended.
 const SAVE_RETRY: Duration = Duration::from_millis(20);

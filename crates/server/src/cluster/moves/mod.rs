@@ -22,24 +22,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slotward_cluster::{Liveness, Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_failover::{
     Entry, MoveConfig, MoveData, MoveEffect, MoveEvent, MoveMachine, MoveRecord, Piece, StageKey,
 };
 use slotward_keyspace::{DbIndex, Keyspace, Locked};
 use slotward_replication::{StreamLimits, StreamParser, Unit, Units};
 use slotward_resp::Args;
+use slotward_topology::{Liveness, Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_types::{Millis, ReplOffset, Slot};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
-use crate::durability::rollback;
 use crate::execution::apply::{Applier, GROUP, Simple, Unapplied, slot_of_unit};
 use crate::execution::locking::{self, Gate};
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::services::fencing::Fencing;
 use crate::services::replica_slots::ReplicaSlots;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_cluster::{MoveId, SlotRanges, Topology};
+use slotward_topology::{MoveId, SlotRanges, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
 /// A move in which this node's shard takes part, or took.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use slotward_cluster::{Member, SlotRanges};
 use slotward_commands::{Flags, Found};
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_replication::{Frame, StreamLimits, StreamParser, Target};
 use slotward_resp::encode_command;
+use slotward_topology::{Member, SlotRanges};
 use slotward_types::{ReplOffset, Slot, slot_of};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;

@@ -4,9 +4,9 @@ use std::io;
 use std::rc::Rc;
 
 use anyhow::{Context, bail};
-use slotward_cluster::Member;
 use slotward_failover::{Piece, StageKey};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
+use slotward_topology::Member;
 use slotward_types::ReplOffset;
 use tokio::sync::{mpsc, oneshot};
 

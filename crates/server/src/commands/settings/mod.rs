@@ -16,7 +16,7 @@ use crate::connections::listen;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::{
-    cluster::control, connections::tls, durability::aof, execution::eviction, platform::memory,
+    cluster::control, connections::tls, execution::eviction, persistence::aof, platform::memory,
 };
 
 /// The setting that cannot be, and why.

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_cluster::{Common, CommonKind};
 use slotward_commands::CmdError;
 use slotward_config::{Config, Settings, SharedSettings};
+use slotward_topology::{Common, CommonKind};
 use tokio::sync::oneshot;
 
 use crate::cluster::control::{self, change_common};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use slotward_cluster::CommonKind;
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
 use slotward_rdb::{RdbError, ReadLimits, dump_functions, restore_functions};
 use slotward_script::Sha;
+use slotward_topology::CommonKind;
 use slotward_types::glob_match;
 
 use super::functions::{Functions, Library};

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use immutable_chunkmap::map::Map;
-use slotward_cluster::Common;
 use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_resp::{Args, Reply};
 use slotward_script::{
     Called, Ending, Host, LoadedFunction, Machine, ScriptFlags, Spread, Step, Tick, library_name,
 };
+use slotward_topology::Common;
 
 use tokio::sync::oneshot;
 

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_acl::DEFAULT;
-use slotward_cluster::{Common, CommonKind};
 use slotward_commands::CmdError;
+use slotward_topology::{Common, CommonKind};
 use tokio::sync::oneshot;
 
 use super::draft::Draft;

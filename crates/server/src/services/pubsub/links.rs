@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_cluster::{BusLink, BusTraffic};
+use slotward_topology::{BusLink, BusTraffic};
 use slotward_types::{NodeId, UnixMillis};
 use tokio::sync::Notify;
 

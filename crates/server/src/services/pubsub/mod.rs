@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use slotward_cluster::SlotMap;
+use slotward_topology::SlotMap;
 use slotward_types::{glob_match, slot_of};
 use smallvec::SmallVec;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use slotward_cluster::{Health, Liveness, Topology};
 use slotward_config::SentinelAddress;
 use slotward_failover::{ClusterEvent, Entry, EventKind};
+use slotward_topology::{Health, Liveness, Topology};
 use slotward_types::Incarnation;
 use tokio::sync::oneshot;
 

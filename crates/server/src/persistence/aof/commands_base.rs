@@ -1,0 +1,71 @@
+//! A base in the form of commands (`aof-use-rdb-preamble no`), made from a snapshot file.
+
+use std::io::{BufWriter, Write};
+use std::sync::Arc;
+
+use slotward_persistence::aof::write_entry;
+use slotward_persistence::{Disk, Replacement};
+use slotward_rdb::{Event, ReadLimits, Reader};
+use slotward_resp::encode_command;
+
+use crate::node::live::Live;
+use crate::platform::clock;
+use crate::search::stored::index_commands;
+
+/// Writes the base from the snapshot in another file, which goes. Gives its length.
+pub(super) fn write(
+    disk: &Arc<dyn Disk>,
+    snapshot: &str,
+    base: &str,
+    live: &Live,
+) -> anyhow::Result<u64> {
+    let written = transcribe(disk, snapshot, base, live);
+    disk.remove(snapshot)?;
+    written
+}
+
+fn transcribe(
+    disk: &Arc<dyn Disk>,
+    snapshot: &str,
+    base: &str,
+    live: &Live,
+) -> anyhow::Result<u64> {
+    let limits = ReadLimits::NONE;
+    let mut reader = Reader::new(disk.open(snapshot)?, &live.data.limits, limits);
+    let mut file = BufWriter::with_capacity(
+        1 << 20,
+        Replacement::begin(disk.clone(), &format!("temp-{base}"))?,
+    );
+    let mut bytes = 0;
+    let mut commands = Vec::new();
+    if live.settings.aof_timestamp_enabled {
+        commands.extend_from_slice(format!("#TS:{}\r\n", clock::unix_now().0 / 1000).as_bytes());
+    }
+    loop {
+        match reader.next_event()? {
+            Event::Select(db) => {
+                encode_command(&mut commands, [&b"SELECT"[..], db.to_string().as_bytes()]);
+            }
+            Event::Entry(entry) => {
+                write_entry(&mut commands, &entry.key, &entry.value, entry.expires_at);
+            }
+            Event::Function(text) => {
+                encode_command(&mut commands, [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &text]);
+            }
+            Event::ModuleData(data) => {
+                for command in index_commands(data)? {
+                    encode_command(&mut commands, command.iter().map(Vec::as_slice));
+                }
+            }
+            Event::End => break,
+            _ => {}
+        }
+        bytes += commands.len() as u64;
+        file.write_all(&commands)?;
+        commands.clear();
+    }
+    let bytes_left = commands.len() as u64;
+    file.write_all(&commands)?;
+    file.into_inner().map_err(std::io::IntoInnerError::into_error)?.commit(base)?;
+    Ok(bytes + bytes_left)
+}

@@ -1,0 +1,409 @@
+//! Reading the log: at the start, and when `DEBUG LOADAOF` asks for it.
+
+use std::fs;
+use std::io::Seek;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use slotward_config::Settings;
+use slotward_keyspace::DbIndex;
+use slotward_persistence::Disk;
+use slotward_persistence::aof::{CommandFile, Journal, begins_as_rdb};
+use slotward_topology::ShardId;
+
+use slotward_replication::StreamError;
+use slotward_resp::Args;
+use slotward_system::Folder;
+use slotward_types::Epoch;
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+
+use super::position::{Tracker, epoch_of};
+use super::{Phase, folder, names, open_journal, rewrite, system_text};
+use crate::execution::apply::{Applier, ParallelApplier, Unapplied};
+use crate::execution::script::{self, Functions};
+use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::persistence::load::Due;
+use crate::persistence::loading::{self, CurrentLoad};
+use crate::persistence::snapshot;
+use crate::platform::random::random_id;
+
+/// How long `DEBUG LOADAOF` waits for a log that has only begun, and how often it looks.
+const COMPLETE_PATIENCE: Duration = Duration::from_secs(60);
+const COMPLETE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Loads what the node kept when it ran last, and goes on with its log.
+///
+/// # Errors
+/// When there is something that cannot be read, or the log cannot be written.
+pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
+    let settings = node.live.load().settings.clone();
+    // Nobody may write before there is a log, also if there is nothing to load.
+    node.loading.begin(0);
+    let mut journal = open_journal(&settings)?;
+    take_over(&settings, &mut journal)?;
+    if journal.manifest().is_empty() {
+        // Whoever turns the log on has a snapshot file still: nothing of it may be lost.
+        loading::load_snapshot(node).await?;
+        tracing::info!("Creating AOF base file on server start");
+        node.aof.set_phase(Phase::Starting);
+        let begun = rewrite::begin(node, rewrite::Kind::Anew);
+        let succeeded = begun.expect("nothing else runs yet").await?;
+        ensure!(succeeded, "Fatal error: the AOF cannot be begun, see above");
+        return Ok(());
+    }
+    let tracker = load(node, &journal, &settings).await?;
+    if let Some(stream) = tracker.position() {
+        let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();
+        node.replication.came_back(stream, !is_replica);
+    }
+    let new_id = random_id();
+    let reader = node.barrier.run(|| node.replication.read_on(new_id).0).await;
+    let resumed =
+        node.aof.ask(node, move |writer| writer.resume(journal, reader, tracker.counts())).await?;
+    resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", system_text(&error)))
+}
+
+/// Takes over the single file of a Redis before version 7.
+fn take_over(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
+    let names = names(settings);
+    let dir = Path::new(&settings.dir);
+    let old = dir.join(names.old_style());
+    let moved = dir.join(&settings.appenddirname).join(names.old_style());
+    if !journal.manifest().takes_over(&names, old.is_file(), moved.is_file()) {
+        return Ok(());
+    }
+    journal.take_over()?;
+    fs::rename(&old, &moved).with_context(|| {
+        let (file, dir) = (names.old_style(), &settings.appenddirname);
+        format!("Error trying to move the old AOF file {file} into dir {dir}")
+    })?;
+    folder(settings).sync_names()?;
+    Folder::new(dir).sync_names()?;
+    tracing::info!(
+        "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
+        names.old_style(),
+        settings.appenddirname
+    );
+    Ok(())
+}
+
+/// Waits until the files are those of this data set: after a full synchronisation they are of an older one
+/// until the new base is complete.
+async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
+    let until = Instant::now() + COMPLETE_PATIENCE;
+    loop {
+        let at = node.replication.offset();
+        let phase = node.aof.phase();
+        // The writer may learn only now that the data set was replaced.
+        if phase == Phase::Off
+            || (phase == Phase::On && node.aof.ask(node, move |writer| writer.flush(at)).await?)
+        {
+            return Ok(());
+        }
+        ensure!(Instant::now() < until, "the AOF is not complete yet");
+        tokio::time::sleep(COMPLETE_PAUSE).await;
+    }
+}
+
+/// `DEBUG LOADAOF`: the data set is dropped and comes back from disk.
+pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
+    until_complete(node).await?;
+    let settings = node.live.load().settings.clone();
+    // Nothing is executed for clients from here on.
+    let at = node
+        .barrier
+        .run(|| {
+            node.loading.begin(0);
+            node.replication.offset()
+        })
+        .await;
+    let loaded = async {
+        if node.aof.phase() == Phase::On {
+            let is_there = node.aof.ask(node, move |writer| writer.flush(at)).await?;
+            ensure!(is_there, "the AOF cannot be written");
+        }
+        let journal = open_journal(&settings)?;
+        let empty = node.keyspace.new_alike();
+        let replace = || {
+            let old = node.keyspace.replace(&empty);
+            node.scripts.take_loaded(Arc::new(Functions::none()));
+            node.search.clear();
+            node.tracking.flush();
+            old
+        };
+        let old = node.barrier.run(replace).await;
+        node.lazy_free.drop_later((old, empty));
+        load(node, &journal, &settings).await.map(drop)
+    };
+    let outcome = loaded.await;
+    node.loading.end();
+    outcome
+}
+
+/// Loads the files of a log, in order. Gives where they end in the replication stream, if they say so.
+async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyhow::Result<Tracker> {
+    let begun = Instant::now();
+    let disk = folder(settings);
+    let mut files = Vec::new();
+    for part in journal.manifest().parts() {
+        let len = disk.open(&part.name).and_then(|file| file.len()).map_err(|error| {
+            let (name, text) = (&part.name, system_text(&error));
+            anyhow!("Unable to obtain the AOF file {name} length. stat: {text}")
+        })?;
+        files.push((part.clone(), len));
+    }
+    let total: u64 = files.iter().map(|(_, len)| len).sum();
+    let mut loader = Loader {
+        node,
+        settings,
+        disk,
+        now: node.loading.begin(total),
+        bytes_before: 0,
+        has_base: journal.manifest().base.is_some(),
+    };
+    let mut position = Tracker::default();
+    for (index, (part, len)) in files.iter().enumerate() {
+        // Files behind the last command say nothing.
+        let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
+        position = position.then(loader.load(&part.name, index == 0, is_last).await?);
+        loader.bytes_before += len;
+    }
+    let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
+    let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
+    let numbers = &node.aof.numbers;
+    numbers.base_bytes.store(base, Ordering::Relaxed);
+    numbers.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
+    node.saves.on_kept(node.stats.changes());
+    tracing::info!("DB loaded from append only file: {:.3} seconds", begun.elapsed().as_secs_f64());
+    Ok(position)
+}
+
+/// Loads these files, and cuts none of them.
+pub(crate) async fn load_read_only(
+    node: &Arc<Node>,
+    folder: &Path,
+    names: &[String],
+) -> anyhow::Result<()> {
+    let settings = &Settings {
+        aof_load_truncated: false,
+        aof_load_corrupt_tail_max_size: 0,
+        ..Settings::clone(&node.live.load().settings)
+    };
+    let (disk, now) = (Folder::new(folder), node.loading.begin(0));
+    let loader = Loader { node, settings, disk, now, bytes_before: 0, has_base: false };
+    for name in names {
+        loader.load(name, false, false).await?;
+    }
+    Ok(())
+}
+
+struct Loader<'n> {
+    node: &'n Arc<Node>,
+    settings: &'n Settings,
+    disk: Folder,
+    now: Arc<CurrentLoad>,
+    /// Of the files that were loaded.
+    bytes_before: u64,
+    has_base: bool,
+}
+
+impl Loader<'_> {
+    async fn load(&self, name: &str, is_first: bool, is_last: bool) -> anyhow::Result<Tracker> {
+        let begun = Instant::now();
+        let mut source = self.disk.open(name)?;
+        let mut from = 0;
+        if begins_as_rdb(&mut *source)? {
+            tracing::info!("Reading RDB base file on AOF loading...");
+            // What follows may be about keys whose time has come.
+            let loaded = loading::load_rdb(self.node, source, Due::Keep, &self.now).await;
+            let loaded = loaded.map_err(|error| {
+                let advice = error.advice();
+                anyhow!(
+                    "Error reading the RDB base file {name}, AOF loading aborted: {error}.{advice}"
+                )
+            })?;
+            if self.now.counts.has_skipped_modules() {
+                let folder = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
+                loading::keep_original(&folder, name)?;
+            }
+            self.node.replication.set_history(snapshot::history_of(&loaded.about.more));
+            source = loaded.file;
+            from = source.stream_position()? - loaded.rest.len() as u64;
+        }
+        let damage = Damage {
+            file_bytes: source.len()?,
+            tail_bytes_max: if is_last { self.settings.aof_load_corrupt_tail_max_size } else { 0 },
+        };
+        let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
+        let (sender, receiver) = oneshot::channel();
+        let (now, before, known) = (self.now.clone(), self.bytes_before, name.to_owned());
+        self.node.spawn_on_applier(move |worker| async move {
+            // Nobody waits any more when the process is told to end.
+            let _unwanted = sender.send(replay(worker, file, &known, damage, &now, before).await);
+        });
+        let end = self.now.reported(receiver).await.context("the node ends")??;
+        if end.history.is_some() {
+            self.node.replication.set_history(end.history);
+        }
+        if let Some(at) = end.damaged_at {
+            tracing::warn!("!!! Warning: the end of the AOF file {name} is damaged!!!");
+            self.cut(name, at)?;
+            tracing::warn!("AOF {name} loaded anyway because of aof-load-corrupt-tail-max-size");
+        } else if let Some(at) = end.torn_at {
+            self.cut_torn(name, at, is_last)?;
+        }
+        let kind = if is_first && self.has_base { "base" } else { "incr" };
+        let seconds = begun.elapsed().as_secs_f64();
+        tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
+        Ok(end.position)
+    }
+
+    /// The end of a file is not whole: a crash, or a full disk.
+    fn cut_torn(&self, name: &str, at: u64, is_last: bool) -> anyhow::Result<()> {
+        let appenddir = &self.settings.appenddirname;
+        if !self.settings.aof_load_truncated {
+            bail!(
+                "Unexpected end of file reading the append only file {name} at offset {at}. You can: 1) \
+                 Make a backup of your AOF file, then use slotward check aof --fix {appenddir}. 2) \
+                 Alternatively you can set the 'aof-load-truncated' configuration option to yes and \
+                 restart the server."
+            );
+        }
+        ensure!(is_last, "Fatal error: the truncated file {name} is not the last file");
+        tracing::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
+        self.cut(name, at)?;
+        tracing::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
+        Ok(())
+    }
+
+    fn cut(&self, name: &str, at: u64) -> anyhow::Result<()> {
+        tracing::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
+        let mut file = self.disk.append(name)?;
+        file.cut(at)?;
+        Ok(file.sync()?)
+    }
+}
+
+/// How much of a file may be lost because it cannot be read.
+#[derive(Debug, Clone, Copy)]
+struct Damage {
+    file_bytes: u64,
+    tail_bytes_max: u64,
+}
+
+impl Damage {
+    fn bytes_from(self, offset: u64) -> u64 {
+        self.file_bytes.saturating_sub(offset)
+    }
+
+    fn may_begin_at(self, offset: u64) -> bool {
+        self.bytes_from(offset) <= self.tail_bytes_max
+    }
+
+    /// Why a file is refused, and what can be done about it.
+    fn explain(self, name: &str, error: &StreamError, at: u64) -> String {
+        format!(
+            "Bad file format reading the append only file {name}: {error}, at offset {at}: make a backup of \
+             your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
+             to {} to lose what follows",
+            self.bytes_from(at)
+        )
+    }
+}
+
+/// How a file ended.
+struct End {
+    /// Where it is to be cut, if what follows is damaged and may be lost.
+    damaged_at: Option<u64>,
+    /// Where it is to be cut, if it is not whole.
+    torn_at: Option<u64>,
+    /// Where its last whole command ends in the replication stream.
+    position: Tracker,
+    /// The newest epoch of a managed shard in it.
+    history: Option<(ShardId, Epoch)>,
+}
+
+/// Refuses a file with a command that this version does not have.
+fn all_known(node: &Node, commands: &[(DbIndex, Args<'_>)], name: &str) -> anyhow::Result<()> {
+    let unknown = commands.iter().find(|(_, args)| !node.commands.knows(*args));
+    let Some((_, args)) = unknown else { return Ok(()) };
+    let command = String::from_utf8_lossy(&args[0]);
+    bail!("Unknown command '{command}' reading the append only file {name}")
+}
+
+/// Applies the commands of a file.
+async fn replay(
+    worker: Rc<Worker>,
+    mut file: CommandFile,
+    name: &str,
+    damage: Damage,
+    now: &CurrentLoad,
+    bytes_before: u64,
+) -> anyhow::Result<End> {
+    let (mut position, mut history) = (Tracker::default(), None);
+    let mut parallel = ParallelApplier::new(&worker);
+    while file.read_on()? {
+        let mut applier = Applier::new(&worker);
+        loop {
+            let at = file.parser().offset();
+            let unit = match file.parser().next_unit() {
+                Ok(unit) => unit,
+                // The file is intact, so none of it may be cut off.
+                Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
+                    bail!("The append only file {name} uses database {db}: raise `databases`")
+                }
+                Err(_) if damage.may_begin_at(at.0) => {
+                    let finished = parallel.finish(|| ()).await;
+                    finished
+                        .with_context(|| format!("Error reading the append only file {name}"))?;
+                    return Ok(End { damaged_at: Some(at.0), torn_at: None, position, history });
+                }
+                Err(error) => bail!("{}", damage.explain(name, &error, at.0)),
+            };
+            let Some(unit) = unit else { break };
+            position.on_unit(&unit);
+            history = epoch_of(unit.bytes()).or(history);
+            let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+                unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
+            all_known(&worker.node, &commands, name)?;
+            let failed = |error: Unapplied| {
+                anyhow!("Error reading the append only file {name}, about offset {at}: {error}")
+            };
+            let is_taken = parallel.take(&commands);
+            if !is_taken || parallel.is_full() {
+                parallel.finish(|| ()).await.map_err(failed)?;
+            }
+            if is_taken || commands.is_empty() {
+                continue;
+            }
+            Unapplied::check(&worker.node, &commands).map_err(failed)?;
+            if !commands.iter().any(|(_, args)| script::is_script(&worker.node, *args)) {
+                applier.apply(&commands, || ()).await;
+                applier.outcome().map_err(failed)?;
+                continue;
+            }
+            // Nobody sees a transaction half done while this is loaded.
+            for (db, args) in commands {
+                match script::is_script(&worker.node, args) {
+                    true => {
+                        script::replay(&worker, db, args, || ()).await.map_err(failed)?;
+                    }
+                    false => applier.apply(&[(db, args)], || ()).await,
+                }
+                applier.outcome().map_err(failed)?;
+            }
+        }
+        let finished = parallel.finish(|| ()).await;
+        finished.with_context(|| format!("Error reading the append only file {name}"))?;
+        let read = bytes_before + file.parser().offset().0;
+        now.counts.bytes.store(read, Ordering::Relaxed);
+        tokio::task::yield_now().await;
+    }
+    Ok(End { damaged_at: None, torn_at: file.torn_at(), position, history })
+}

@@ -1,0 +1,123 @@
+//! What a log says of itself between its commands; Redis passes over it.
+//!
+//! ```text
+//! #AT:<history>:<offset>:<database, or nothing>     where it ends in the replication stream: its last line,
+//!                                                   if the node ended in order
+//! #EPOCH:<shard>:<epoch>                            in a managed shard: what follows is of this epoch
+//! #POS:<history>:<offset>                           in a managed shard: the commands that follow are the stream's
+//!                                                   bytes from there on, up to the next #POS, #EPOCH or #AT
+//! ```
+//!
+//! The file leaves out signals such as `PING`, so a `#POS` follows each gap. With these lines a node knows its position
+//! after a crash, wherever the file ends. Version 0.2 passes over them; it writes `#EPOCH` before its own first command.
+
+use slotward_rdb::StreamAux;
+use slotward_replication::{StreamPoint, Unit};
+use slotward_topology::ShardId;
+use slotward_types::{Epoch, ReplId, ReplOffset};
+
+const PREFIX: &str = "#AT:";
+const EPOCH: &str = "#EPOCH:";
+
+const MARK: &str = "#POS:";
+/// Says that the position of what follows is not known.
+pub(super) const NO_MARK: &str = "#POS:\r\n";
+
+/// The line that says where in the stream the next command begins.
+pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
+    format!("{MARK}{id}:{offset}\r\n")
+}
+
+fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
+    let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
+    Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
+}
+
+/// Follows the position in the stream while a file is read.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Tracker {
+    position: Option<StreamAux>,
+    /// Whether commands advance it.
+    counts: bool,
+}
+
+impl Tracker {
+    /// Takes the next unit of the file.
+    pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
+        let bytes = unit.bytes();
+        if let Some(mark) = bytes.strip_prefix(MARK.as_bytes()) {
+            self.position = parse_mark(mark, unit.db);
+            self.counts = self.position.is_some();
+        } else if !self.counts
+            || bytes.starts_with(PREFIX.as_bytes())
+            || bytes.starts_with(EPOCH.as_bytes())
+        {
+            *self = Tracker { position: position_of(bytes), counts: false };
+        } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
+            position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);
+            position.db = Some(unit.db);
+        }
+    }
+
+    /// Where what was read ends in the stream, if the file says so.
+    pub(super) fn position(&self) -> Option<StreamAux> {
+        self.position
+    }
+
+    /// Whether a command appended to the file would be counted.
+    pub(super) fn counts(&self) -> bool {
+        self.counts
+    }
+
+    /// The same after the next file. One that a failed rewrite has left holds only its head, which is older than the
+    /// end of the file before it.
+    pub(super) fn then(self, next: Tracker) -> Tracker {
+        let is_older =
+            self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
+        if is_older && self.counts { self } else { next }
+    }
+}
+
+/// The line for this point.
+pub(super) fn line_of(point: &StreamPoint) -> String {
+    let db = point.db.map(|db| db.to_string()).unwrap_or_default();
+    format!("{PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
+}
+
+/// The point that a line tells, if it is one.
+fn position_of(line: &[u8]) -> Option<StreamAux> {
+    let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(PREFIX)?.trim_end().split(':');
+    let id = fields.next()?.parse().ok()?;
+    let offset = ReplOffset(fields.next()?.parse().ok()?);
+    Some(StreamAux { id, offset, db: fields.next()?.parse().ok() })
+}
+
+/// The line that says from which epoch on the data are.
+pub(super) fn epoch_line((shard, epoch): (ShardId, Epoch)) -> String {
+    format!("{EPOCH}{shard}:{epoch}\r\n")
+}
+
+/// The epoch that a line tells, if it tells one.
+pub(super) fn epoch_of(line: &[u8]) -> Option<(ShardId, Epoch)> {
+    let line = line.strip_prefix(EPOCH.as_bytes())?;
+    let (shard, epoch) = std::str::from_utf8(line).ok()?.trim_end().split_once(':')?;
+    Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use slotward_types::ReplId;
+
+    #[test]
+    fn a_position_reads_back() {
+        for db in [None, Some(3)] {
+            let point = StreamPoint { id: ReplId::from_bytes([7; 20]), offset: ReplOffset(99), db };
+            let read = position_of(line_of(&point).as_bytes()).expect("it is one");
+            assert_eq!((read.id, read.offset, read.db), (point.id, point.offset, point.db));
+        }
+        assert!(
+            position_of(b"#TS:1\r\n").is_none() && position_of(b"*1\r\n$4\r\nPING\r\n").is_none()
+        );
+    }
+}

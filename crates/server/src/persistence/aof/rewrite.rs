@@ -1,0 +1,331 @@
+//! Rewrites: a snapshot takes the place of everything that was logged before it.
+//!
+//! One runs at a time, as a task beside the clients. The snapshot begins in the worker barrier; in the
+//! same instant the writer is told to go on in another file.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use slotward_config::Settings;
+use slotward_persistence::Disk;
+use slotward_persistence::aof::{BaseFormat, GrowthLimits, Part, Retries, Retry};
+use slotward_types::Millis;
+use tokio::sync::oneshot;
+
+use super::{Aof, Phase, commands_base, folder};
+use crate::node::Node;
+use crate::persistence::snapshot::{Progress, Target, begin_save};
+use crate::platform::clock;
+use crate::platform::random::random_id;
+
+/// How long a log that could not be begun waits for the next try, at first and at most.
+const AGAIN_MS: (u64, u64) = (1000, 60_000);
+
+/// What becomes of the log with a rewrite.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// It goes on in another increment.
+    Continue,
+    /// It begins with this snapshot: there was none, or it cannot be relied on.
+    Anew,
+    /// There is none: only a base is written.
+    BaseOnly,
+}
+
+/// What is known of rewrites.
+#[derive(Debug, Default)]
+pub(super) struct Rewrites {
+    running: Option<Running>,
+    /// Somebody wants one, and it could not begin at once.
+    is_scheduled: bool,
+    /// The log has to begin anew.
+    wants_anew: bool,
+    anew_at: Millis,
+    anew_delay_ms: u64,
+    retries: Retries,
+    /// How many were begun.
+    pub(super) count: u64,
+    /// How the last one ended.
+    pub(super) has_failed: bool,
+    /// How long the last one took.
+    pub(super) last_seconds: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Running {
+    since: Instant,
+    progress: Arc<Progress>,
+}
+
+impl Rewrites {
+    /// How long the present one has been running.
+    pub(super) fn running_seconds(&self) -> Option<u64> {
+        self.running.as_ref().map(|running| running.since.elapsed().as_secs())
+    }
+
+    /// Whether one is to begin as soon as possible.
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.is_scheduled || (self.wants_anew && self.running.is_none())
+    }
+
+    /// How many failed in a row.
+    pub(super) fn failures(&self) -> u32 {
+        self.retries.failures()
+    }
+
+    /// What is to be begun now, if anything is.
+    fn due(&mut self, aof: &Aof, settings: &Settings) -> Option<Kind> {
+        if self.running.is_some() {
+            return None;
+        }
+        let now = clock::boot_now();
+        if self.wants_anew && settings.appendonly {
+            return (now >= self.anew_at).then_some(Kind::Anew);
+        }
+        if std::mem::take(&mut self.is_scheduled) {
+            return Some(kind_in(aof.phase()));
+        }
+        let limits = GrowthLimits {
+            percentage: settings.auto_aof_rewrite_percentage,
+            bytes_min: settings.auto_aof_rewrite_min_size,
+        };
+        let (bytes, before) = aof.numbers.sizes();
+        if aof.phase() != Phase::On || !limits.are_exceeded(bytes, before) {
+            return None;
+        }
+        match self.retries.ask(now) {
+            Retry::Allowed => {
+                let growth = bytes.saturating_sub(before) * 100 / before.max(1);
+                tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
+                Some(Kind::Continue)
+            }
+            Retry::TooEarly => None,
+            Retry::Delayed { minutes } => {
+                tracing::warn!(
+                    "Background AOF rewrite has repeatedly failed and triggered the limit, will retry \
+                     in {minutes} minutes"
+                );
+                None
+            }
+        }
+    }
+}
+
+fn kind_in(phase: Phase) -> Kind {
+    match phase {
+        Phase::On => Kind::Continue,
+        Phase::Starting => Kind::Anew,
+        Phase::Off => Kind::BaseOnly,
+    }
+}
+
+impl Aof {
+    /// Whether a rewrite is under way.
+    pub(crate) fn is_rewriting(&self) -> bool {
+        self.rewrites.lock().running.is_some()
+    }
+
+    /// The log cannot go on: it begins anew as soon as possible.
+    pub(super) fn want_anew(&self) {
+        self.rewrites.lock().wants_anew = true;
+    }
+}
+
+/// What is done a few times a second: looks after the disk, begins what is due.
+pub(crate) fn tick(node: &Arc<Node>) {
+    let aof = &node.aof;
+    if aof.desk.get().is_none() {
+        return;
+    }
+    aof.watch(node);
+    let settings = node.live.load().settings.clone();
+    let due = aof.rewrites.lock().due(aof, &settings);
+    if let Some(kind) = due {
+        begin(node, kind);
+    }
+}
+
+/// Somebody wants a rewrite. False if one is under way.
+pub(super) fn ask(node: &Arc<Node>) -> bool {
+    let kind = kind_in(node.aof.phase());
+    node.aof.rewrites.lock().retries = Retries::default();
+    begin(node, kind).is_some()
+}
+
+/// `appendonly` is `yes` from now on.
+pub(super) fn begin_log(node: &Arc<Node>) {
+    node.aof.set_phase(Phase::Starting);
+    if begin(node, Kind::Anew).is_none() {
+        tracing::info!(
+            "AOF was enabled but there is already a rewrite in the background: it begins after that"
+        );
+        node.aof.want_anew();
+    }
+}
+
+/// `appendonly` is `no` from now on.
+pub(super) fn end_log(node: &Arc<Node>) {
+    let mut rewrites = node.aof.rewrites.lock();
+    rewrites.wants_anew = false;
+    rewrites.is_scheduled = false;
+    if let Some(running) = &rewrites.running {
+        tracing::info!("Killing running AOF rewrite child: the AOF was turned off");
+        running.progress.stop();
+    }
+    drop(rewrites);
+    node.aof.set_phase(Phase::Off);
+    let at = node.replication.offset();
+    node.aof.order(node, move |writer| writer.end_log(at));
+}
+
+/// Begins a rewrite; none if one is under way. Who wants to, hears how it ends.
+pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bool>> {
+    let progress = Arc::<Progress>::default();
+    {
+        let mut rewrites = node.aof.rewrites.lock();
+        if rewrites.running.is_some() {
+            return None;
+        }
+        rewrites.running = Some(Running { since: Instant::now(), progress: progress.clone() });
+        rewrites.is_scheduled = false;
+        rewrites.wants_anew &= kind != Kind::Anew;
+        rewrites.count += 1;
+    }
+    let (tell, ended) = oneshot::channel();
+    let node_there = node.clone();
+    node.spawn_on_applier(move |_| async move {
+        let node = node_there;
+        let outcome = rewrite(&node, kind, progress).await;
+        if let Err(error) = &outcome {
+            tracing::warn!("Background AOF rewrite terminated with error: {error:#}");
+        } else {
+            tracing::info!("Background AOF rewrite finished successfully");
+        }
+        on_end(&node, kind, outcome.is_ok());
+        // Most do not care.
+        let _unwanted = tell.send(outcome.is_ok());
+    });
+    Some(ended)
+}
+
+fn on_end(node: &Arc<Node>, kind: Kind, succeeded: bool) {
+    let is_wanted = node.live.load().settings.appendonly;
+    let mut rewrites = node.aof.rewrites.lock();
+    let running = rewrites.running.take();
+    rewrites.last_seconds = running.map(|running| running.since.elapsed().as_secs());
+    rewrites.has_failed = !succeeded;
+    rewrites.retries.on_end(succeeded);
+    if kind != Kind::Anew {
+        return;
+    }
+    if succeeded {
+        rewrites.anew_delay_ms = 0;
+    } else if is_wanted {
+        let delay = (rewrites.anew_delay_ms * 2).clamp(AGAIN_MS.0, AGAIN_MS.1);
+        rewrites.anew_delay_ms = delay;
+        rewrites.anew_at = Millis(clock::boot_now().0 + delay);
+        rewrites.wants_anew = true;
+    }
+}
+
+async fn rewrite(node: &Arc<Node>, kind: Kind, progress: Arc<Progress>) -> anyhow::Result<()> {
+    let aof = &node.aof;
+    let outcome = write_and_install(node, kind, progress).await;
+    if outcome.is_err() && kind == Kind::Anew {
+        aof.ask(node, |writer| writer.abandon()).await?;
+    }
+    remove(node, outcome?).await
+}
+
+/// Writes a base and puts it in its place. Gives the files that are not needed any more.
+async fn write_and_install(
+    node: &Arc<Node>,
+    kind: Kind,
+    progress: Arc<Progress>,
+) -> anyhow::Result<Vec<Part>> {
+    let aof = &node.aof;
+    let settings = node.live.load().settings.clone();
+    let format = if settings.aof_use_rdb_preamble { BaseFormat::Rdb } else { BaseFormat::Commands };
+    let base =
+        aof.ask(node, move |w| w.journal().map(|journal| journal.next_base(format))).await??;
+    let disk: Arc<dyn Disk> = Arc::new(folder(&settings));
+    let name = match format {
+        BaseFormat::Rdb => base.name.clone(),
+        BaseFormat::Commands => format!("temp-{}.rdb", base.name),
+    };
+    let target = Target { disk: disk.clone(), name: name.clone(), is_log_base: true, progress };
+    let new_id = random_id();
+    let (tell, switched) = oneshot::channel();
+    let saving = begin_save(node, target, || switch(node, kind, new_id, tell)).await?;
+    let from = switched.await??;
+    tracing::info!("Background append only file rewriting started");
+    let mut bytes = saving.running.finish().await?;
+    if format == BaseFormat::Commands {
+        let (base, live) = (base.name.clone(), node.live.load_full());
+        let written = move || commands_base::write(&disk, &name, &base, &live);
+        bytes = tokio::task::spawn_blocking(written).await??;
+    }
+    aof.ask(node, move |writer| writer.install(base, bytes, from)).await?
+}
+
+/// Has the log go on in another file from this instant, in which nobody executes anything.
+fn switch(
+    node: &Arc<Node>,
+    kind: Kind,
+    new_id: slotward_types::ReplId,
+    tell: oneshot::Sender<anyhow::Result<Option<u64>>>,
+) {
+    let history = super::managed_history(node);
+    // If nobody waits for the answer any more, the snapshot has failed, which is said elsewhere.
+    match kind {
+        Kind::Continue => {
+            let point = node.replication.mark_end();
+            node.aof.order(node, move |writer| {
+                let _unwanted = tell.send(writer.begin_increment(&point, history).map(Some));
+            });
+        }
+        Kind::Anew => {
+            let (reader, point) = node.replication.read_on(new_id);
+            node.aof.order(node, move |writer| {
+                let _unwanted =
+                    tell.send(writer.begin_anew(reader, &point, history).map(|()| None));
+            });
+        }
+        Kind::BaseOnly => _ = tell.send(Ok(None)),
+    }
+}
+
+/// Removes files of the log that are not needed any more, and then forgets them.
+async fn remove(node: &Arc<Node>, parts: Vec<Part>) -> anyhow::Result<()> {
+    let settings = node.live.load().settings.clone();
+    if parts.is_empty() || settings.aof_disable_auto_gc {
+        return Ok(());
+    }
+    let parts = tokio::task::spawn_blocking(move || -> io::Result<Vec<Part>> {
+        let disk = folder(&settings);
+        for part in &parts {
+            tracing::info!("Removing the history file {} in the background", part.name);
+            match disk.remove(&part.name) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(parts)
+    })
+    .await??;
+    node.aof.ask(node, move |w| w.journal()?.forget(&parts).map_err(Into::into)).await?
+}
+
+/// `aof-disable-auto-gc` may have been turned off.
+pub(super) fn collect(node: &Arc<Node>) {
+    let there = node.clone();
+    node.spawn_on_applier(move |_| async move {
+        let parts = there.aof.ask(&there, |w| w.journal().map(|j| j.removable().to_vec())).await;
+        if let Ok(Ok(parts)) = parts
+            && let Err(error) = remove(&there, parts).await
+        {
+            tracing::warn!("cannot remove old files of the AOF: {error:#}");
+        }
+    });
+}

@@ -1,0 +1,42 @@
+//! Reading the end of the replication stream back from the files of the log.
+
+use std::io;
+
+use slotward_persistence::Disk;
+use slotward_persistence::aof::CommandFile;
+use slotward_replication::Unit;
+use slotward_types::ReplOffset;
+
+use super::position::Tracker;
+use super::{folder, open_journal};
+use crate::node::Node;
+
+/// Passes on the commands between two offsets, the second of which is the end. False if the files do not have them all.
+pub(crate) fn read_tail(
+    node: &Node,
+    from: ReplOffset,
+    end: ReplOffset,
+    mut take: impl FnMut(&Unit<'_>) -> io::Result<()>,
+) -> anyhow::Result<bool> {
+    let settings = node.live.load().settings.clone();
+    let (disk, mut has_begun) = (folder(&settings), false);
+    for part in &open_journal(&settings)?.manifest().increments {
+        // A rewrite may have removed it.
+        let Ok(source) = disk.open(&part.name) else { return Ok(false) };
+        let mut file = CommandFile::new(source, 0, node.keyspace.databases())?;
+        let mut tracker = Tracker::default();
+        while file.read_on()? {
+            while let Some(unit) = file.parser().next_unit()? {
+                tracker.on_unit(&unit);
+                match tracker.position().map(|position| position.offset) {
+                    Some(offset) if offset <= from => has_begun = true,
+                    Some(offset) if has_begun && offset <= end => take(&unit)?,
+                    _ if unit.commands().next().is_none() => {}
+                    None if !has_begun => {}
+                    _ => return Ok(false),
+                }
+            }
+        }
+    }
+    Ok(has_begun)
+}

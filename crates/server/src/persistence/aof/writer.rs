@@ -1,0 +1,586 @@
+//! The thread that writes: what is new in the log goes to the file, and to the disk when it is due.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{JoinHandle, Thread};
+use std::time::Duration;
+
+use slotward_config::Settings;
+use slotward_persistence::aof::{Journal, Part, SyncPolicy};
+use slotward_replication::{LogReader, StreamPoint};
+use slotward_resp::encode_command;
+use slotward_topology::ShardId;
+use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
+
+use super::group_commit::GroupCommit;
+use super::position::{NO_MARK, epoch_line, line_of, mark_line};
+use super::{ALL, LAG_BYTES_MAX, Phase, managed_history, open_journal, system_text};
+use crate::node::Node;
+use crate::platform::clock;
+use crate::platform::threads::keep_to;
+
+/// Between two writes, if nobody waits for them: being woken for every command costs more than them.
+const PACE: Duration = Duration::from_millis(2);
+/// Before a write that failed is tried again.
+const RETRY: Duration = Duration::from_millis(100);
+/// Between two syncs under `everysec`.
+const SYNC_PERIOD_MS: u64 = 1000;
+/// Between two complaints about the same trouble.
+const COMPLAINT_PERIOD_MS: u64 = 30_000;
+/// A buffer that held more gives the memory back.
+const BUFFER_BYTES_KEPT: usize = 1 << 20;
+
+/// What the thread works with.
+pub(super) struct Writer {
+    node: Arc<Node>,
+    journal: Option<Journal>,
+    reader: Option<LogReader>,
+    /// What was read and is not in the file yet.
+    pending: Vec<u8>,
+    /// Where in the log it ends.
+    pending_end: ReplOffset,
+    signals: Vec<(ReplOffset, ReplOffset)>,
+    last_sync: Millis,
+    has_unsynced: bool,
+    group_commit: GroupCommit,
+    /// The epoch that was last written.
+    history: Option<(ShardId, Epoch)>,
+    /// Whether a reader of the file counts its commands, and the position that it has at its end if that is current.
+    counts: bool,
+    marked: Option<(ReplId, ReplOffset)>,
+    stamps: Stamps,
+    complained_at: Option<Millis>,
+    waker: Waker,
+    has_ended: bool,
+}
+
+/// The times that are written between commands (`aof-timestamp-enabled`).
+#[derive(Default)]
+struct Stamps {
+    /// When the log was last found to end where it was read to: what follows happened later.
+    looked_at: Option<UnixMillis>,
+    /// The last second that was written.
+    last: i64,
+}
+
+impl Stamps {
+    /// The line that belongs before what is read next; empty if there is none.
+    fn line(&mut self, now: UnixMillis) -> String {
+        let second = self.looked_at.unwrap_or(now).0 / 1000;
+        if second <= self.last {
+            return String::new();
+        }
+        self.last = second;
+        format!("#TS:{second}\r\n")
+    }
+}
+
+/// Wakes the thread.
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Starts the thread; it can be woken at once.
+pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
+    let node = node.clone();
+    let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
+        keep_to(&node.live.load().settings.bio_cpulist);
+        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+        Writer {
+            node,
+            journal: None,
+            reader: None,
+            pending: Vec::new(),
+            pending_end: ReplOffset(0),
+            signals: Vec::new(),
+            last_sync: Millis(0),
+            has_unsynced: false,
+            group_commit: GroupCommit::default(),
+            history: None,
+            counts: false,
+            marked: None,
+            stamps: Stamps::default(),
+            complained_at: None,
+            waker,
+            has_ended: false,
+        }
+        .run();
+    });
+    match thread {
+        Ok(thread) => {
+            let waker = Waker::from(Arc::new(Unpark(thread.thread().clone())));
+            (Some(thread), waker)
+        }
+        Err(error) => {
+            // Orders are given to nobody, and whoever waits for one is told so.
+            tracing::error!("cannot start the thread that writes the AOF: {error}");
+            (None, Waker::noop().clone())
+        }
+    }
+}
+
+/// Selects the database that the log is in: the commands of a replica's master do not.
+fn head(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
+    let mut head = Vec::new();
+    if let Some(db) = point.db {
+        encode_command(&mut head, [&b"SELECT"[..], db.to_string().as_bytes()]);
+    }
+    if let Some(history) = history {
+        head.extend(epoch_line(history).bytes().chain(mark_line(point.id, point.offset).bytes()));
+    }
+    head
+}
+
+impl Writer {
+    fn run(mut self) {
+        loop {
+            self.group_commit.gather(&self.node.aof);
+            // Before the orders: one that was given at some offset of the log is seen before anything
+            // behind that offset is read.
+            let now = clock::unix_now();
+            let end = self.node.replication.offset();
+            let desk = self.node.aof.desk.get();
+            let orders = desk.map(|desk| std::mem::take(&mut *desk.orders.lock()));
+            orders.into_iter().flatten().for_each(|order| order(&mut self));
+            if self.has_ended {
+                return;
+            }
+            let settings = self.node.live.load().settings.clone();
+            let has_written = self.write_to(end, now, &settings);
+            self.sync_if_due(&settings);
+            // They may have changed while the disk was busy.
+            self.publish(&self.node.live.load().settings);
+            self.rest(has_written, &settings);
+        }
+    }
+
+    fn policy(settings: &Settings) -> SyncPolicy {
+        SyncPolicy::from_word(settings.appendfsync)
+    }
+
+    // --- writing
+
+    /// Writes the log up to `end`; whether there was anything.
+    fn write_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+        if self.pending.is_empty() && !self.read_to(end, now, settings) {
+            return false;
+        }
+        let nap = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
+        if nap > 0 {
+            std::thread::sleep(Duration::from_micros(nap));
+        }
+        let journal = self.journal.as_mut().expect("who reads the log has a file for it");
+        let begun = clock::boot_now();
+        if let Err(error) = journal.append(&self.pending) {
+            self.on_error(&error);
+            return false;
+        }
+        let ms = clock::boot_now().since(begun).0;
+        self.node.observe.note_latency(settings, "aof-write", ms);
+        self.pending.clear();
+        self.pending.shrink_to(BUFFER_BYTES_KEPT);
+        let aof = &self.node.aof;
+        aof.written.store(self.pending_end.0, Ordering::Release);
+        if !std::mem::replace(&mut self.has_unsynced, true) {
+            aof.unsynced_since.store(clock::boot_now().0.max(1), Ordering::Relaxed);
+        }
+        if Self::policy(settings) != SyncPolicy::Always && !self.is_provisional() {
+            aof.recover();
+        }
+        self.count_bytes();
+        true
+    }
+
+    fn read_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+        let Some(reader) = &mut self.reader else { return false };
+        let from = reader.position();
+        let room = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
+        if settings.aof_timestamp_enabled && room > 0 {
+            self.pending.extend_from_slice(self.stamps.line(now).as_bytes());
+        }
+        // Before the bytes: if the data set is replaced in between, reading fails.
+        let (history, (id, _)) = (managed_history(&self.node), self.node.replication.data_plane());
+        let is_new_epoch = room > 0 && history != self.history;
+        if is_new_epoch {
+            (self.history, self.marked) = (history, None);
+            self.pending.extend(history.map(epoch_line).unwrap_or_default().bytes());
+        }
+        if room > 0 && history.is_none() && std::mem::take(&mut self.counts) {
+            self.pending.extend(NO_MARK.bytes());
+        }
+        let start = self.pending.len();
+        if reader.read(room, &mut self.pending).is_err() {
+            tracing::info!("the data set was replaced: the AOF begins anew");
+            self.leave();
+            self.node.aof.set_phase(Phase::Starting);
+            return false;
+        }
+        self.stamps.looked_at = settings.aof_timestamp_enabled.then_some(now);
+        self.pending_end = reader.position();
+        let id = Some(id).filter(|_| history.is_some() && room > 0);
+        self.drop_signals(start, from, id);
+        if let Some(id) = id {
+            self.mark(start, (id, from), is_new_epoch);
+        }
+        room > 0
+    }
+
+    /// Takes out what says nothing about data. With an `id`, what follows a gap gets its position.
+    fn drop_signals(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
+        self.signals.clear();
+        self.node.replication.signals(from, self.pending_end, &mut self.signals);
+        for (first, end) in self.signals.iter().rev() {
+            let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
+            let mark = id.filter(|_| *end < self.pending_end).map(|id| mark_line(id, *end));
+            self.pending.splice(index(first)..index(end), mark.unwrap_or_default().into_bytes());
+        }
+    }
+
+    /// Says where the bytes from `start` on begin in the stream, unless the file's reader knows. Signals alone write
+    /// nothing, so the file of an idle node does not grow.
+    fn mark(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
+        let begins_with_data = self.signals.first().is_none_or(|(first, _)| *first > from.1);
+        if self.marked != Some(from) && (begins_with_data || is_new_epoch) {
+            self.pending.splice(start..start, mark_line(from.0, from.1).into_bytes());
+        }
+        let ends_with_data = self.signals.last().is_none_or(|(_, end)| *end < self.pending_end);
+        self.marked = ends_with_data.then_some((from.0, self.pending_end));
+        self.counts = true;
+    }
+
+    /// A file has begun with the [`head`] for these.
+    fn on_head(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
+        (self.history, self.counts) = (history, history.is_some());
+        self.marked = history.map(|_| (point.id, point.offset));
+    }
+
+    fn is_provisional(&self) -> bool {
+        self.journal.as_ref().is_some_and(Journal::is_provisional)
+    }
+
+    fn count_bytes(&self) {
+        let bytes = self.journal.as_ref().map_or(0, Journal::increment_bytes);
+        self.node.aof.numbers.increment_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    // --- syncing
+
+    fn sync_if_due(&mut self, settings: &Settings) {
+        if !self.has_unsynced || self.node.aof.is_held_off(settings) {
+            return;
+        }
+        let since = clock::boot_now().since(self.last_sync).0;
+        let is_due = match Self::policy(settings) {
+            SyncPolicy::Never => false,
+            SyncPolicy::Always if !self.is_provisional() => true,
+            _ => since >= SYNC_PERIOD_MS,
+        };
+        if is_due {
+            self.sync();
+        }
+    }
+
+    /// Makes durable what was written. Whether it is.
+    fn sync(&mut self) -> bool {
+        let Some(journal) = &mut self.journal else { return false };
+        self.group_commit.on_begin(&self.node.aof);
+        let begun = clock::boot_now();
+        let synced = journal.sync();
+        self.group_commit.on_end(&self.node.aof);
+        self.last_sync = clock::boot_now();
+        let settings = &self.node.live.load().settings;
+        let event = match Self::policy(settings) {
+            SyncPolicy::Always => "aof-fsync-always",
+            // Clients do not wait for it, but what is written next does.
+            _ => "aof-write-pending-fsync",
+        };
+        self.node.observe.note_latency(settings, event, self.last_sync.since(begun).0);
+        match synced {
+            Ok(()) => {
+                self.on_synced();
+                true
+            }
+            Err(error) => {
+                self.on_error(&error);
+                false
+            }
+        }
+    }
+
+    fn on_synced(&mut self) {
+        self.has_unsynced = false;
+        let aof = &self.node.aof;
+        aof.unsynced_since.store(0, Ordering::Relaxed);
+        if self.is_provisional() {
+            return;
+        }
+        let written = aof.written.load(Ordering::Relaxed);
+        aof.durable.store(written, Ordering::SeqCst);
+        if self.pending.is_empty() && self.reader.is_some() {
+            aof.recover();
+        }
+        aof.synced.notify_waiters();
+    }
+
+    /// Says up to where replies may leave.
+    fn publish(&self, settings: &Settings) {
+        let aof = &self.node.aof;
+        let always = Self::policy(settings) == SyncPolicy::Always;
+        // After a failure, what was executed before is held until it is known to be on disk.
+        let counts = aof.phase() == Phase::On || aof.refusal().is_some();
+        if always && counts && !self.node.aof.is_held_off(settings) {
+            aof.release_to(aof.durable.load(Ordering::Relaxed));
+        } else if self.lag_bytes() <= LAG_BYTES_MAX {
+            aof.release_to(ALL);
+        }
+    }
+
+    fn lag_bytes(&self) -> u64 {
+        self.reader.as_ref().map_or(0, LogReader::lag_bytes)
+    }
+
+    // --- trouble
+
+    fn on_error(&mut self, error: &io::Error) {
+        let now = clock::boot_now();
+        if self.complained_at.is_none_or(|at| now.since(at).0 > COMPLAINT_PERIOD_MS) {
+            self.complained_at = Some(now);
+            tracing::error!(
+                event = "disk-failed",
+                advice = "make room on this disk; writes are taken again within a second",
+                "Error writing to the AOF file: {}",
+                system_text(error)
+            );
+        }
+        self.node.aof.fail(error);
+        let is_broken = self.journal.as_ref().is_some_and(Journal::is_broken);
+        if is_broken {
+            tracing::error!(
+                "the AOF cannot be relied on after this error: writes are refused until it has begun \
+                 anew"
+            );
+        }
+        // A master refuses writes; a replica's stream goes on, and cannot be kept for ever.
+        if is_broken || self.lag_bytes() > LAG_BYTES_MAX {
+            self.leave();
+        }
+    }
+
+    /// Reads the log no further: what was missed comes with the next snapshot.
+    fn leave(&mut self) {
+        self.reader = None;
+        self.pending = Vec::new();
+        self.has_unsynced = false;
+        self.node.aof.unsynced_since.store(0, Ordering::Relaxed);
+        self.node.aof.want_anew();
+    }
+
+    // --- resting
+
+    fn rest(&mut self, has_written: bool, settings: &Settings) {
+        let policy = Self::policy(settings);
+        if has_written {
+            if policy != SyncPolicy::Always || self.is_provisional() {
+                std::thread::park_timeout(PACE);
+            }
+            return;
+        }
+        if !self.pending.is_empty() {
+            std::thread::park_timeout(RETRY);
+            return;
+        }
+        if let Some(reader) = &self.reader
+            && let Poll::Ready(()) = reader.poll_ready(&mut Context::from_waker(&self.waker))
+        {
+            return;
+        }
+        let mut longest = None;
+        if self.has_unsynced && policy != SyncPolicy::Never {
+            let since = clock::boot_now().since(self.last_sync).0;
+            longest = Some(SYNC_PERIOD_MS.saturating_sub(since).max(1));
+        }
+        if settings.aof_timestamp_enabled && self.reader.is_some() {
+            let next = 1000 - clock::unix_now().0.rem_euclid(1000) as u64;
+            longest = Some(longest.map_or(next, |longest| longest.min(next)));
+        }
+        match longest {
+            Some(millis) => std::thread::park_timeout(Duration::from_millis(millis)),
+            None => std::thread::park(),
+        }
+    }
+
+    // --- orders
+
+    /// The files, which are looked up if nobody has needed them yet.
+    pub(super) fn journal(&mut self) -> anyhow::Result<&mut Journal> {
+        if self.journal.is_none() {
+            let settings = self.node.live.load().settings.clone();
+            self.journal = Some(open_journal(&settings)?);
+        }
+        Ok(self.journal.as_mut().expect("it was just opened"))
+    }
+
+    /// Goes on with the log that was loaded.
+    pub(super) fn resume(
+        &mut self,
+        mut journal: Journal,
+        reader: LogReader,
+        counts: bool,
+    ) -> io::Result<()> {
+        self.counts = counts;
+        journal.resume()?;
+        self.journal = Some(journal);
+        self.follow(reader);
+        self.on_complete();
+        self.count_bytes();
+        Ok(())
+    }
+
+    fn follow(&mut self, reader: LogReader) {
+        reader.insist();
+        let aof = &self.node.aof;
+        aof.written.store(reader.position().0, Ordering::Release);
+        self.pending_end = reader.position();
+        self.pending.clear();
+        self.has_unsynced = false;
+        self.reader = Some(reader);
+        self.stamps = Stamps::default();
+    }
+
+    /// The log on disk counts from now on.
+    fn on_complete(&mut self) {
+        self.on_synced();
+        self.node.aof.set_phase(Phase::On);
+        self.complained_at = None;
+        self.node.aof.recover();
+    }
+
+    /// Begins a log whose base is a snapshot that has just begun.
+    pub(super) fn begin_anew(
+        &mut self,
+        reader: LogReader,
+        point: &StreamPoint,
+        history: Option<(ShardId, Epoch)>,
+    ) -> anyhow::Result<()> {
+        self.journal()?.begin_anew(&head(point, history))?;
+        self.on_head(point, history);
+        self.follow(reader);
+        self.node.aof.set_phase(Phase::Starting);
+        self.count_bytes();
+        Ok(())
+    }
+
+    /// Ends the increment where a snapshot has just begun, and begins the next. Gives its number.
+    pub(super) fn begin_increment(
+        &mut self,
+        point: &StreamPoint,
+        history: Option<(ShardId, Epoch)>,
+    ) -> anyhow::Result<u64> {
+        let is_there = self.write_all_to(point.offset);
+        anyhow::ensure!(is_there, "the AOF cannot be written");
+        let journal = self.journal.as_mut().expect("who reads the log has a file for it");
+        let bytes_before = journal.increment_bytes();
+        match journal.begin_increment(&head(point, history)) {
+            Ok(number) => {
+                self.on_head(point, history);
+                self.node.aof.numbers.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
+                self.stamps.last = 0;
+                self.on_synced();
+                self.count_bytes();
+                Ok(number)
+            }
+            Err(error) => {
+                if journal.is_broken() {
+                    self.on_error(&error);
+                }
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Puts a complete base in its place. Gives the files that are to be removed.
+    pub(super) fn install(
+        &mut self,
+        base: Part,
+        bytes: u64,
+        from: Option<u64>,
+    ) -> anyhow::Result<Vec<Part>> {
+        let journal = self.journal()?;
+        let was_provisional = journal.is_provisional();
+        journal.install_base(base, from)?;
+        let removable = journal.removable().to_vec();
+        let total = bytes + journal.increment_bytes();
+        let numbers = &self.node.aof.numbers;
+        numbers.other_bytes.store(bytes, Ordering::Relaxed);
+        numbers.base_bytes.store(total, Ordering::Relaxed);
+        if was_provisional {
+            self.on_complete();
+        }
+        Ok(removable)
+    }
+
+    /// Gives up an increment whose base did not come about.
+    pub(super) fn abandon(&mut self) {
+        if self.is_provisional() {
+            tracing::info!("Removing the temp incr aof file in the background");
+            self.leave();
+            self.close();
+        }
+    }
+
+    /// Ends the log, at this offset: `appendonly` is `no` from now on.
+    pub(super) fn end_log(&mut self, at: ReplOffset) {
+        self.flush(at);
+        self.reader = None;
+        self.pending = Vec::new();
+        self.has_unsynced = false;
+        self.close();
+        let aof = &self.node.aof;
+        aof.recover();
+        aof.release_to(ALL);
+        aof.synced.notify_waiters();
+    }
+
+    fn close(&mut self) {
+        if let Some(journal) = &mut self.journal {
+            journal.close();
+        }
+        self.count_bytes();
+    }
+
+    /// Writes the log up to an offset that it had when this was ordered. Whether it is in the file.
+    fn write_all_to(&mut self, at: ReplOffset) -> bool {
+        let settings = self.node.live.load().settings.clone();
+        while self.write_to(at, clock::unix_now(), &settings) {}
+        let is_there = self.reader.as_ref().is_some_and(|reader| reader.position() >= at);
+        is_there && self.pending.is_empty()
+    }
+
+    /// The same, and makes it durable.
+    pub(super) fn flush(&mut self, at: ReplOffset) -> bool {
+        self.write_all_to(at) && (!self.has_unsynced || self.sync())
+    }
+
+    /// Says where the log ends, so that the node can go on there as a replica, or its replicas can. Nothing
+    /// is executed any more.
+    fn write_position(&mut self) -> bool {
+        let point = self.node.replication.point().filter(|_| self.node.replication.is_shared());
+        let (Some(point), Some(journal)) = (point, &mut self.journal) else { return true };
+        journal.append(line_of(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
+    }
+
+    /// Ends the thread.
+    pub(super) fn end(&mut self, at: ReplOffset) {
+        if self.reader.is_some() && !(self.flush(at) && self.write_position()) {
+            tracing::error!("the end of the AOF could not be written");
+        }
+        self.close();
+        self.has_ended = true;
+    }
+}

@@ -1,0 +1,406 @@
+//! Loading a data set: one thread finds whole entries in the stream, all of them read and insert.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
+use slotward_rdb::{
+    Entries, Entry, Event, ModuleData, Part, RdbError, ReadLimits, Reader, StreamAux,
+};
+use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
+use smallvec::SmallVec;
+
+use crate::node::live::Live;
+use crate::platform::clock;
+use crate::platform::threads::Courtesy;
+use crate::search::stored::StoredSearch;
+
+/// Parts that a thread may have waiting.
+const PARTS_AHEAD: usize = 2;
+/// Entries whose places are fetched from memory together.
+const BATCH: usize = 16;
+/// Entries inserted at a time: threads that meet in one slot hand it over no more often.
+const STRETCH: usize = 16 * BATCH;
+/// Keys that could not be kept are named up to this number.
+const NAMED_MAX: u64 = 10;
+
+/// What becomes of keys whose time has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// They are kept: whoever is master removes them.
+    Keep,
+    /// They are left out, unless others may go on from where the data set stands.
+    Drop,
+}
+
+/// How far a loading has come, for those who ask.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    /// Bytes read.
+    pub(crate) bytes: AtomicU64,
+    /// Keys loaded.
+    pub(crate) keys: AtomicU64,
+    /// Keys left out because their time had come.
+    pub(crate) expired: AtomicU64,
+    /// Collections without elements, passed over.
+    empty: AtomicU64,
+    /// Values and other data of modules, passed over.
+    of_modules: AtomicU64,
+    stopped: AtomicBool,
+}
+
+impl Counts {
+    /// Whether something was passed over that only modules can read.
+    pub(crate) fn has_skipped_modules(&self) -> bool {
+        self.of_modules.load(Ordering::Relaxed) > 0
+    }
+
+    /// Has the loading end early.
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What a stream says beside its keys.
+#[derive(Debug, Default)]
+pub(crate) struct About {
+    /// Where it stands in a replication stream.
+    pub(crate) stream: Option<StreamAux>,
+    /// What else it says, by name.
+    pub(crate) more: BTreeMap<String, String>,
+    /// Libraries of functions, as text.
+    pub(crate) functions: Vec<Vec<u8>>,
+    /// Scripts that the log behind it may call by their digests: Redis before version 7 had them there.
+    pub(crate) scripts: Vec<Vec<u8>>,
+    /// Definitions of indexes.
+    pub(crate) search: StoredSearch,
+}
+
+/// Why a data set could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("{error} (at byte {position})")]
+    Rdb {
+        /// What is wrong.
+        error: RdbError,
+        /// Where, more or less.
+        position: u64,
+    },
+    #[error("the data set has a database {0}, which this server does not have")]
+    NoSuchDatabase(u64),
+    #[error("a library of functions cannot be loaded: {0}")]
+    Function(String),
+    #[error("a search index cannot be loaded: {0}")]
+    Search(String),
+    #[error("the thread that loads ended")]
+    Gone,
+    #[error("it was stopped")]
+    Stopped,
+}
+
+impl LoadError {
+    /// What an operator can do about it.
+    pub(crate) fn advice(&self) -> &'static str {
+        match self {
+            LoadError::Rdb {
+                error: RdbError::ModuleValue { .. } | RdbError::ModuleData(_),
+                ..
+            } => {
+                " The file stays as it is. `module-data skip` loads the rest and keeps the file under another \
+                 name."
+            }
+            _ => "",
+        }
+    }
+
+    /// Whether the same data set could not be loaded another time either.
+    pub(crate) fn is_lasting(&self) -> bool {
+        match self {
+            LoadError::Rdb { error, .. } => error.is_lasting(),
+            LoadError::NoSuchDatabase(_) | LoadError::Function(_) | LoadError::Search(_) => true,
+            LoadError::Gone | LoadError::Stopped => false,
+        }
+    }
+}
+
+/// Loads a whole stream into a keyspace with so many threads, this one included. Gives what was read
+/// of the source beyond the stream's end.
+pub(crate) fn load<R: Read>(
+    source: R,
+    (keyspace, live): (&Keyspace, &Live),
+    (due, threads): (Due, usize),
+    counts: &Counts,
+) -> Result<(About, R, Vec<u8>), LoadError> {
+    let loader = Loader {
+        keyspace,
+        live,
+        limits: ReadLimits::NONE,
+        drop_due: AtomicBool::new(due == Due::Drop),
+        now: clock::unix_now(),
+        counts,
+        failure: Mutex::new(None),
+    };
+    let mut reader = Reader::new(source, &live.data.limits, loader.limits);
+    if live.settings.module_data == "skip" {
+        reader = reader.passing_modules();
+    }
+    let mut about = About::default();
+    std::thread::scope(|scope| {
+        let helpers: Vec<Helper> = (1..threads)
+            .map(|_| {
+                let (sender, parts) = mpsc::sync_channel(PARTS_AHEAD);
+                let loader = &loader;
+                scope.spawn(move || loader.help(&parts));
+                sender
+            })
+            .collect();
+        let outcome = loader.distribute(&mut reader, &mut about, &helpers);
+        if outcome.is_err() {
+            loader.counts.stop();
+        }
+        outcome
+    })?;
+    if let Some(failure) = loader.failure.into_inner() {
+        return Err(failure);
+    }
+    loader.counts.report();
+    let (source, rest) = reader.into_rest();
+    Ok((about, source, rest))
+}
+
+/// Where parts are sent to a thread that helps.
+type Helper = SyncSender<(DbIndex, Entries)>;
+
+struct Loader<'l> {
+    keyspace: &'l Keyspace,
+    live: &'l Live,
+    limits: ReadLimits,
+    drop_due: AtomicBool,
+    now: UnixMillis,
+    counts: &'l Counts,
+    /// The first thing that went wrong on another thread.
+    failure: Mutex<Option<LoadError>>,
+}
+
+impl<'l> Loader<'l> {
+    fn is_stopped(&self) -> bool {
+        self.counts.stopped.load(Ordering::Relaxed)
+    }
+
+    fn distribute<R: Read>(
+        &self,
+        reader: &mut Reader<'_, R>,
+        about: &mut About,
+        helpers: &[Helper],
+    ) -> Result<(), LoadError> {
+        let (mut db, mut turn, mut courtesy) = (DbIndex(0), 0, Courtesy::new());
+        loop {
+            courtesy.give_way();
+            let next = reader.next_part();
+            let position = reader.position();
+            self.counts.bytes.store(position, Ordering::Relaxed);
+            if self.is_stopped() {
+                return Err(self.failure.lock().take().unwrap_or(LoadError::Stopped));
+            }
+            match next.map_err(|error| LoadError::Rdb { error, position })? {
+                Part::Entries(entries) => {
+                    if let Some(entries) = hand_out(helpers, &mut turn, (db, entries)) {
+                        // Everybody is busy.
+                        self.load_part(db, entries)?;
+                    }
+                }
+                Part::Event(Event::Select(number)) => {
+                    let known = u16::try_from(number).ok();
+                    let known = known.filter(|number| *number < self.keyspace.databases());
+                    db = DbIndex(known.ok_or(LoadError::NoSuchDatabase(number))?);
+                }
+                Part::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
+                Part::Event(Event::End) => return Ok(()),
+                Part::Event(Event::ModuleData(data)) => self.on_search(data, about)?,
+                Part::Event(event) => self.on_other(event, about),
+            }
+        }
+    }
+
+    fn on_other(&self, event: Event, about: &mut About) {
+        match event {
+            Event::Aux { name, value } if name == b"lua" => about.scripts.push(value),
+            Event::Aux { name, value } => {
+                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+                about.more.insert(text(&name), text(&value));
+                about.stream = stream_of(&about.more);
+                if about.stream.is_some() {
+                    // Replicas that have these keys hear of their end from the log alone.
+                    self.drop_due.store(false, Ordering::Relaxed);
+                }
+            }
+            Event::Function(text) => about.functions.push(text),
+            Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
+            Event::PassedData(module) => self.on_passed(&module),
+            Event::ModuleData(_)
+            | Event::Resize { .. }
+            | Event::Select(_)
+            | Event::Entry(_)
+            | Event::End => {}
+        }
+    }
+
+    fn on_passed(&self, module: &str) {
+        self.counts.of_modules.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!("skipping data of the module type {module} beside the keys");
+    }
+
+    /// Definitions of indexes, which have to be in a form that is known.
+    fn on_search(&self, data: ModuleData, about: &mut About) -> Result<(), LoadError> {
+        let module = data.type_name.clone();
+        match about.search.read(data) {
+            Err(_) if self.live.settings.module_data == "skip" => {
+                self.on_passed(&module);
+                Ok(())
+            }
+            outcome => outcome.map_err(|error| LoadError::Search(error.to_string())),
+        }
+    }
+
+    /// Loads parts until there are no more, or something goes wrong anywhere.
+    fn help(&self, parts: &Receiver<(DbIndex, Entries)>) {
+        for (db, entries) in parts {
+            if self.is_stopped() {
+                continue;
+            }
+            if let Err(error) = self.load_part(db, entries) {
+                self.failure.lock().get_or_insert(error);
+                self.counts.stop();
+            }
+        }
+    }
+
+    fn load_part(&self, db: DbIndex, entries: Entries) -> Result<(), LoadError> {
+        let mut reader = entries.into_reader(&self.live.data.limits, self.limits);
+        let (mut batch, mut courtesy) = (Vec::with_capacity(STRETCH), Courtesy::new());
+        loop {
+            let next = reader.next_event();
+            let next =
+                next.map_err(|error| LoadError::Rdb { error, position: reader.position() })?;
+            match next {
+                Event::Entry(entry) => {
+                    batch.push(entry);
+                    if batch.len() == STRETCH {
+                        self.insert(db, &mut batch);
+                        courtesy.give_way();
+                    }
+                }
+                Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
+                Event::End => {
+                    self.insert(db, &mut batch);
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Inserts the entries and leaves none.
+    fn insert(&self, db: DbIndex, entries: &mut Vec<Entry>) {
+        if self.drop_due.load(Ordering::Relaxed) {
+            let before = entries.len();
+            entries.retain(|entry| entry.expires_at.is_none_or(|at| at >= self.now));
+            let expired = (before - entries.len()) as u64;
+            self.counts.expired.fetch_add(expired, Ordering::Relaxed);
+        }
+        self.counts.keys.fetch_add(entries.len() as u64, Ordering::Relaxed);
+        let delay = self.live.settings.key_load_delay;
+        if delay > 0 {
+            std::thread::sleep(Duration::from_micros(delay as u64 * entries.len() as u64));
+        }
+        let (mut held, mut entries) = (None, entries.drain(..));
+        while entries.len() > 0 {
+            self.insert_batch(db, entries.by_ref().take(BATCH).collect(), &mut held);
+        }
+    }
+
+    /// Inserts some entries. What is held of the last one's slot serves the next batch.
+    fn insert_batch(
+        &self,
+        db: DbIndex,
+        entries: SmallVec<[Entry; BATCH]>,
+        held: &mut Option<(Slot, Locked<'l>)>,
+    ) {
+        let keyspace = self.keyspace;
+        // While one key's line is on its way from memory, the next one's is asked for.
+        let mut places = SmallVec::<[(Slot, u64); BATCH]>::new();
+        for entry in &*entries {
+            let key = keyspace.key(&entry.key);
+            keyspace.prefetch_slot(db, &key);
+            places.push((key.slot, key.hash));
+        }
+        for (entry, (slot, hash)) in entries.iter().zip(&places) {
+            keyspace.prefetch_group(db, &Key { bytes: &entry.key, slot: *slot, hash: *hash });
+        }
+        for (Entry { key, value, expires_at }, (slot, hash)) in entries.into_iter().zip(places) {
+            let key = Key { bytes: &key, slot, hash };
+            if held.as_ref().is_none_or(|(held, _)| *held != slot) {
+                // Before the next one is waited for.
+                *held = None;
+            }
+            let (_, locked) =
+                held.get_or_insert_with(|| (slot, Locked::from(keyspace.lock_blocking(slot))));
+            let (policy, limits) = (ExpiryPolicy::Ignore, &self.live.data.limits);
+            let mut view = Db::new(keyspace, locked, db, self.now, policy, limits);
+            view.insert(&key, value, expires_at);
+        }
+    }
+}
+
+/// Gives a part to whoever has room; gives it back if nobody has.
+fn hand_out(helpers: &[Helper], turn: &mut usize, part: (DbIndex, Entries)) -> Option<Entries> {
+    let mut part = part;
+    for _ in helpers {
+        *turn = (*turn + 1) % helpers.len();
+        match helpers[*turn].try_send(part) {
+            Ok(()) => return None,
+            Err(TrySendError::Full(back) | TrySendError::Disconnected(back)) => part = back,
+        }
+    }
+    Some(part.1)
+}
+
+/// Where the data set stands in a replication stream, if it says so whole.
+fn stream_of(more: &BTreeMap<String, String>) -> Option<StreamAux> {
+    let id: ReplId = more.get("repl-id")?.parse().ok()?;
+    let offset = ReplOffset(more.get("repl-offset")?.parse().ok()?);
+    let db = more.get("repl-stream-db").and_then(|db| db.parse().ok());
+    Some(StreamAux { id, offset, db })
+}
+
+impl Counts {
+    #[cold]
+    fn on_skipped(&self, key: &[u8], module: Option<&str>) {
+        let count = if module.is_some() { &self.of_modules } else { &self.empty };
+        if count.fetch_add(1, Ordering::Relaxed) >= NAMED_MAX {
+            return;
+        }
+        let key = String::from_utf8_lossy(key);
+        match module {
+            None => tracing::info!("skipping empty key: {key}"),
+            Some(module) => {
+                tracing::warn!("skipping {key}: its value is of the type {module} of a module");
+            }
+        }
+    }
+
+    fn report(&self) {
+        let empty = self.empty.load(Ordering::Relaxed);
+        if empty > 0 {
+            tracing::info!("empty keys skipped: {empty}");
+        }
+        let of_modules = self.of_modules.load(Ordering::Relaxed);
+        if of_modules > 0 {
+            tracing::warn!("{of_modules} times data were passed over that only modules can read");
+        }
+    }
+}

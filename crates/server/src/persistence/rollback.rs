@@ -1,0 +1,203 @@
+//! Writing rollback files, before the node discards data that no other node is known to have.
+//!
+//! **Invariant:** a function here returns `Ok` only when the file is on disk, or none is needed. After an error the
+//! caller keeps the data.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use anyhow::Context;
+use slotward_keyspace::DbIndex;
+use slotward_persistence::{Disk, Replacement};
+use slotward_replication::{SLOT_MOVE_MARK, Unit};
+use slotward_resp::encode_command;
+use slotward_system::Folder;
+use slotward_topology::{OpenSlot, SlotRanges};
+use slotward_types::Slot;
+
+use super::snapshot::{Target, begin_save_of};
+use crate::execution::apply::slot_of_unit;
+use crate::node::Node;
+use crate::platform::clock;
+use crate::services::rollback;
+
+/// Takes commands for a rollback file.
+pub(crate) struct Commands {
+    file: BufWriter<Replacement>,
+    db: Option<u16>,
+    count: u64,
+    moves: MoveFilter,
+}
+
+/// Recognises what slot moves have written. Replayed, it would overwrite or delete the keys of the slot's owner.
+struct MoveFilter {
+    node: Arc<Node>,
+    /// The slots that the shard owned or imported when its epoch ended. Their owner has all writes to the others.
+    own: SlotRanges,
+    /// Those that were leaving, or have left since. A removal there may only mean that the key has moved.
+    leaving: SlotRanges,
+}
+
+impl MoveFilter {
+    fn new(node: Arc<Node>) -> MoveFilter {
+        let (mut own, mut leaving) = (SlotRanges::full(), SlotRanges::new());
+        let history = node.replication.history().filter(|_| node.is_cluster());
+        let current = Arc::clone(node.slot_map.load().topology());
+        let topology = node.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
+        if let Some(shard) = history.and_then(|(id, _)| topology.shards.get(&id)) {
+            own.clone_from(&shard.slots);
+            // The stored topology may be from just before a move began.
+            leaving.clone_from(&shard.slots);
+            current.shards.get(&shard.id).into_iter().for_each(|now| leaving.remove(&now.slots));
+            for (slot, open) in
+                topology.moves.open_at(shard.id).chain(current.moves.open_at(shard.id))
+            {
+                match open {
+                    OpenSlot::Importing(_) => own.insert(slot),
+                    OpenSlot::Migrating(_) => leaving.insert(slot),
+                }
+            }
+            // The node may have crashed before it stored the commit.
+            for (id, begun) in &topology.moves.running {
+                match current.moves.arrived.get(id) {
+                    Some(arrival) if arrival.shard == shard.id => own.extend(&arrival.slots),
+                    Some(arrival) => own.remove(&arrival.slots),
+                    None if begun.source == shard.id => leaving.extend(&begun.slots),
+                    None => {}
+                }
+            }
+        }
+        MoveFilter { node, own, leaving }
+    }
+
+    fn matches(&self, unit: &Unit<'_>) -> bool {
+        let commands: Vec<_> = unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
+        let only_removes =
+            || commands.iter().all(|(_, args)| matches!(&args[0], b"DEL" | b"UNLINK"));
+        slot_of_unit(&self.node, &commands).is_some_and(|slot| {
+            !self.own.contains(slot) || (self.leaving.contains(slot) && only_removes())
+        })
+    }
+}
+
+impl Commands {
+    /// Adds a command or a transaction of a replication stream.
+    pub(crate) fn add(&mut self, unit: &Unit<'_>) -> io::Result<()> {
+        if unit.is_signal {
+            return Ok(());
+        }
+        let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
+        if self.moves.matches(unit) {
+            bytes.extend_from_slice(SLOT_MOVE_MARK);
+        }
+        for (index, (db, args)) in unit.commands().enumerate() {
+            if self.db.replace(db) != Some(db) {
+                encode_command(&mut bytes, [b"SELECT".as_slice(), db.to_string().as_bytes()]);
+            }
+            if is_transaction && index == 0 {
+                encode_command(&mut bytes, [b"MULTI".as_slice()]);
+            }
+            encode_command(&mut bytes, args.iter());
+            self.count += 1;
+        }
+        if is_transaction {
+            encode_command(&mut bytes, [b"EXEC".as_slice()]);
+        }
+        self.file.write_all(&bytes)
+    }
+}
+
+/// The folder and the name for a new file. None if files are turned off, or an earlier attempt has written this one.
+fn prepare(node: &Node, reason: &str, what: &str) -> io::Result<Option<(Arc<dyn Disk>, String)>> {
+    let settings = node.live.load().settings.clone();
+    if !settings.rollback_files {
+        tracing::warn!(
+            reason,
+            "discarding data that no other node is known to have: rollback-files is off"
+        );
+        return Ok(None);
+    }
+    let suffix = format!("-{reason}-{}-{what}", settings.own_port());
+    if rollback::list(&settings)?.iter().any(|file| file.name.ends_with(&suffix)) {
+        return Ok(None);
+    }
+    let path = rollback::folder(&settings);
+    std::fs::create_dir_all(&path)?;
+    Folder::new(&settings.dir).sync_names()?;
+    let folder = Folder::new(path);
+    super::snapshot::remove_remains(&folder, settings.port)?;
+    Ok(Some((Arc::new(folder), format!("{}{suffix}", clock::unix_now().0))))
+}
+
+fn report(node: &Node, name: &str, content: &str) {
+    let (text, now) = (format!("{content} are in the rollback file {name}"), clock::unix_now());
+    tracing::warn!(
+        event = "rollback",
+        advice = "slotward cluster rollback lists and replays such files",
+        "{text}"
+    );
+    node.rollbacks.report(vec![(now, text)]);
+    if let Err(error) = node.rollbacks.prune(&node.live.load().settings, now) {
+        tracing::warn!("cannot apply the retention of rollback files: {error}");
+    }
+}
+
+/// Writes the commands that `source` adds; `what` names them. False, without a file, if `source` does not have them all.
+pub(crate) async fn save_commands(
+    node: &Arc<Node>,
+    what: &str,
+    source: impl FnOnce(&Node, &mut Commands) -> anyhow::Result<bool> + Send + 'static,
+) -> anyhow::Result<bool> {
+    let (node, what) = (Arc::clone(node), format!("{what}.aof"));
+    let write = move || {
+        let Some((disk, name)) = prepare(&node, "tail", &what)? else { return Ok(true) };
+        let temporary = super::snapshot::temporary_name(node.live.load().settings.port);
+        let file = BufWriter::new(Replacement::begin(disk, &temporary)?);
+        let mut commands =
+            Commands { file, db: None, count: 0, moves: MoveFilter::new(Arc::clone(&node)) };
+        let is_complete = source(&node, &mut commands)?;
+        if is_complete && commands.count > 0 {
+            commands.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(&name)?;
+            report(&node, &name, &format!("{} writes that the new master lacks", commands.count));
+        }
+        anyhow::Ok(is_complete)
+    };
+    tokio::task::spawn_blocking(write).await?.context(CANNOT)
+}
+
+const CANNOT: &str = "cannot write a rollback file, so the data are kept (free disk space, or set rollback-files no)";
+
+/// Writes the whole data set; `what` names it.
+pub(crate) async fn save_data_set(node: &Arc<Node>, what: &str) -> anyhow::Result<()> {
+    save_keys(node, ("diverged", what), None, "of a data set that the master's replaces").await
+}
+
+/// Writes the keys of slots that this node's shard does not own.
+pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::Result<()> {
+    let what = format!("{}-at-{}", slots.count(), node.replication.offset());
+    save_keys(
+        node,
+        ("slots", &what),
+        Some(slots.slots().collect()),
+        "of slots that belong to other shards",
+    )
+    .await
+}
+
+async fn save_keys(
+    node: &Arc<Node>,
+    (reason, what): (&str, &str),
+    slots: Option<Arc<[Slot]>>,
+    whose: &str,
+) -> anyhow::Result<()> {
+    let Some((disk, name)) = prepare(node, reason, &format!("{what}.rdb")).context(CANNOT)? else {
+        return Ok(());
+    };
+    let target = Target { disk, name: name.clone(), is_log_base: false, progress: Arc::default() };
+    let progress = Arc::clone(&target.progress);
+    let saving = begin_save_of(node, target, slots, || ()).await.context(CANNOT)?;
+    saving.running.finish().await.context(CANNOT)?;
+    let keys = progress.keys.load(std::sync::atomic::Ordering::Relaxed);
+    report(node, &name, &format!("{keys} keys {whose}"));
+    Ok(())
+}

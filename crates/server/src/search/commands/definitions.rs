@@ -1,0 +1,292 @@
+//! `FT.CREATE`, `ALTER`, `DROPINDEX` and aliases.
+//!
+//! They run in the worker barrier, so that the log has them where they took place among the writes. In a cluster the
+//! sentinels keep the definitions, and all nodes have the same.
+
+use std::sync::Arc;
+
+use slotward_commands::{CmdError, Indirect};
+use slotward_json::Path;
+use slotward_keyspace::DbIndex;
+use slotward_resp::{Args, OwnedArgs};
+use slotward_search::{Definition, Field, KeyType, SearchError};
+use slotward_topology::CommonKind;
+
+use super::super::copied::with_dot;
+use super::super::execution::refusal;
+use super::super::stored::Change;
+use super::documents::Deleted;
+use super::questions;
+use super::{check_database, check_may_change, check_rights, find, no_index};
+use crate::cluster::control::{self, ClusterChange, change_common};
+use crate::execution::call::{CommandResult, NodeCall};
+use crate::node::Node;
+use crate::platform::clock;
+
+/// Changes the definitions: here, or in a cluster on all nodes. There the client is answered once the sentinels have
+/// them.
+pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandResult {
+    match *change {
+        // A new index hides an alias of the same name.
+        Change::Create { name, .. }
+        | Change::Alter { name, .. }
+        | Change::Synonyms { name, .. }
+        | Change::Remove(name)
+        | Change::Unalias(name) => {
+            check_may_change(call, name)?;
+        }
+        Change::Alias { alias, name } => {
+            check_may_change(call, alias).and(check_may_change(call, name))?
+        }
+        Change::Words { .. } => {}
+    }
+    let search = &call.node.search;
+    if !control::shares_functions(call.node) {
+        search.change(change).map_err(refusal)?;
+        call.effects.changed(1);
+        return Ok(());
+    }
+    if call.held.is_some() {
+        return Err(CmdError::text(
+            "ERR The indexes of a cluster cannot be changed inside a transaction",
+        ));
+    }
+    let (version, payload) = search.changed(change);
+    let kind = CommonKind::Indexes;
+    call.conn.wished = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
+    Ok(())
+}
+
+fn words<'a>(args: &Args<'a>) -> Vec<&'a [u8]> {
+    args.iter().collect()
+}
+
+/// `FT.CREATE name …`
+pub(super) fn create(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
+    check_database(call)?;
+    let argv = call.argv;
+    let (name, words) = (&argv[1], words(&argv.from(2)));
+    if call.node.search.has(name) {
+        if if_absent {
+            call.reply.ok();
+            return Ok(());
+        }
+        return Err(CmdError::text("Index already exists"));
+    }
+    let definition = Definition::parse(&words).map_err(refusal)?;
+    check_paths(&definition, &definition.fields).map_err(refusal)?;
+    check_rights(call, &definition.prefixes)?;
+    if definition.temporary_seconds.is_some() && control::shares_functions(call.node) {
+        return Err(CmdError::text("ERR The indexes of a cluster cannot be TEMPORARY"));
+    }
+    change(call, &Change::Create { name, words: &words })?;
+    call.reply.ok();
+    Ok(())
+}
+
+/// A path that cannot be read would never lead to anything.
+fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchError> {
+    if definition.key_type == KeyType::Hash {
+        return Ok(());
+    }
+    for field in fields {
+        let text = String::from_utf8_lossy(&field.source);
+        if let Err(error) = Path::parse(&with_dot(&text)) {
+            let name = String::from_utf8_lossy(&field.name);
+            return Err(SearchError::new(format!(
+                "Invalid JSONPath '{text}' in attribute '{name}' in index: {error}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// `FT.ALTER name [SKIPINITIALSCAN] SCHEMA ADD field …`
+pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
+    let argv = call.argv;
+    let index = call.node.search.find(&argv[1]).ok_or_else(|| no_index(&argv[1]))?;
+    check_may_change(call, &index.name)?;
+    let skips = call.is_word(2, "SKIPINITIALSCAN");
+    let at = if skips { 3 } else { 2 };
+    if !call.is_word(at, "SCHEMA") {
+        return Err(CmdError::text("ALTER must be followed by SCHEMA"));
+    }
+    if !call.is_word(at + 1, "ADD") {
+        return Err(CmdError::text("Unknown action passed to ALTER SCHEMA"));
+    }
+    let words = words(&argv.from(at + 2));
+    let is_known = |name: &&&[u8]| index.look(|one| one.index.definition().field(name).is_some());
+    let is_there = if_absent && words.first().iter().any(is_known);
+    if !is_there {
+        let mut new = Definition::clone(&index.definition());
+        let known = new.fields.len();
+        new.extend(&words).map_err(refusal)?;
+        check_paths(&new, &new.fields[known..]).map_err(refusal)?;
+        change(call, &Change::Alter { name: &index.name, words: &words, scans: !skips })?;
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// `FT.DROPINDEX name [DD]`
+pub(super) async fn drop_index(call: &mut NodeCall<'_>) -> CommandResult {
+    let with_documents = has_option(call, "DD")?;
+    remove_index(call, with_documents).await
+}
+
+/// `FT.DROP name [KEEPDOCS]`, which older clients send.
+pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResult {
+    // They say an empty word for no option.
+    let keeps = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
+    remove_index(call, !keeps).await
+}
+
+/// `FT._DROPIFX name [KEEPDOCS]`
+pub(super) async fn drop_with_documents_if_there(call: &mut NodeCall<'_>) -> CommandResult {
+    if call.node.search.find(call.arg(1)).is_some() {
+        return drop_with_documents(call).await;
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// Whether this word follows the index's name. No other may.
+fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
+    match call.argv.len() {
+        2 => Ok(false),
+        3 if call.is_word(2, word) => Ok(true),
+        3 => Err(CmdError::text("Unknown argument")),
+        _ => Err(CmdError::WrongArgCount("ft.dropindex")),
+    }
+}
+
+async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandResult {
+    let name = call.arg(1).to_vec();
+    let index = call.node.search.find(&name).ok_or_else(|| no_index(&name))?;
+    check_may_change(call, &index.name)?;
+    if call.held.is_some() && control::shares_functions(call.node) {
+        return Err(CmdError::text(
+            "ERR The indexes of a cluster cannot be changed inside a transaction",
+        ));
+    }
+    if with_documents {
+        questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
+    }
+    let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
+    // The name may belong to an index of other keys by now.
+    let check_same = || match node.search.find(&index.name) {
+        Some(now) if now.definition().prefixes != index.definition().prefixes => {
+            Err(no_index(&name))
+        }
+        _ => Ok(()),
+    };
+    if control::shares_functions(&node) {
+        change_common(&node, call.conn.client.who(), CommonKind::Indexes, || {
+            let (version, payload) = node.search.changed(&removal);
+            check_same().map(|()| (version, payload, ()))
+        })
+        .await?;
+        call.reply.ok();
+        return Ok(());
+    }
+    let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(refusal));
+    match call.held.is_some() {
+        true => remove()?,
+        false => node.barrier.run(remove).await?,
+    }
+    call.effects.changed(1);
+    // Replicas and files have lost the documents one by one.
+    call.effects.propagate([&b"FT._DROPINDEXIFX"[..], &index.name]);
+    call.reply.ok();
+    Ok(())
+}
+
+/// `FT._DROPINDEXIFX name`
+pub(super) fn drop_if_there(call: &mut NodeCall<'_>) -> CommandResult {
+    let argv = call.argv;
+    if call.node.search.has(&argv[1]) {
+        change(call, &Change::Remove(&argv[1]))?;
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// Removes indexes that were to be `TEMPORARY` and that nobody has used for so long. To be called now and then.
+pub(crate) async fn drop_unused(node: &Arc<Node>) {
+    let word = node.role.load();
+    let may_write = word.is_master() && node.role.holds_lease(word);
+    if !may_write || control::shares_functions(node) {
+        return;
+    }
+    for name in node.search.unused(clock::boot_now().0) {
+        node.barrier
+            .run(|| {
+                let command: OwnedArgs = [&b"FT._DROPINDEXIFX"[..], &name].into_iter().collect();
+                // Somebody may have removed it meanwhile.
+                if node.search.change(&Change::Remove(&name)).is_ok() {
+                    node.replication.append(None, &[(DbIndex(0), command.as_args())]);
+                }
+            })
+            .await;
+    }
+}
+
+/// `FT._LIST`
+pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
+    let mut indexes = call.node.search.all();
+    let may_read = |prefix: &[u8]| call.allows(DbIndex(0), Indirect::ReadPrefix(prefix));
+    indexes.retain(|index| index.definition().prefixes.iter().all(|prefix| may_read(prefix)));
+    call.reply.set(indexes.len());
+    indexes.iter().for_each(|index| call.reply.bulk(&index.name));
+    Ok(())
+}
+
+/// `FT.ALIASLIST name`
+pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
+    let index = find(call, call.arg(1))?;
+    let aliases = call.node.search.aliases(&index.name);
+    call.reply.set(aliases.len());
+    aliases.iter().for_each(|alias| call.reply.bulk(alias));
+    Ok(())
+}
+
+/// What becomes of an alias that is there already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WhenInUse {
+    Refuse,
+    Leave,
+    Replace,
+}
+
+/// `FT.ALIASADD alias name`
+pub(super) fn add_alias(call: &mut NodeCall<'_>, taken: WhenInUse) -> CommandResult {
+    let argv = call.argv;
+    let (alias, name) = (&argv[1], &argv[2]);
+    let search = &call.node.search;
+    if taken == WhenInUse::Leave && search.find(alias).is_some() {
+        call.reply.ok();
+        return Ok(());
+    }
+    if !search.has(name) {
+        return Err(CmdError::text("Unknown index name (or name is an alias itself)"));
+    }
+    if search.find(alias).is_some() && (taken != WhenInUse::Replace || search.has(alias)) {
+        return Err(CmdError::text("Alias already exists"));
+    }
+    change(call, &Change::Alias { alias, name })?;
+    call.reply.ok();
+    Ok(())
+}
+
+/// `FT.ALIASDEL alias`
+pub(super) fn remove_alias(call: &mut NodeCall<'_>, if_there: bool) -> CommandResult {
+    let argv = call.argv;
+    let search = &call.node.search;
+    if search.find(&argv[1]).is_some() && !search.has(&argv[1]) {
+        change(call, &Change::Unalias(&argv[1]))?;
+    } else if !if_there {
+        return Err(CmdError::text("Alias does not exist"));
+    }
+    call.reply.ok();
+    Ok(())
+}

@@ -1,0 +1,212 @@
+//! `FT.HYBRID`: a search by words and one by a vector, in one order.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use slotward_commands::CmdError;
+use slotward_resp::{Args, Reply};
+use slotward_search::{
+    Batch, Candidate, CursorOptions, Definition, FieldKind, HybridRequest, Locator, Value,
+};
+use slotward_topology::SlotRanges;
+
+use super::super::SearchIndex;
+use super::super::execution::{read, refusal};
+use super::super::shown::{content, source_of, value_at};
+use super::aggregate::Pipeline;
+use super::lines::{self, Line, Lines};
+use super::questions::{self, Asked, Part};
+use super::search::{self, Hit};
+use super::settings::{check_time, defaults};
+use super::warnings::Warnings;
+use super::{find, profile, wire};
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// What replies call the two searches.
+const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
+
+/// What the search by words and the search by a vector have found.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Both {
+    #[serde(with = "wire::candidates")]
+    pub(super) found: [Vec<Candidate>; 2],
+    pub(super) warnings: [Warnings; 2],
+}
+
+fn parse(
+    call: &NodeCall<'_>,
+    definition: &Definition,
+    words: Args<'_>,
+) -> Result<HybridRequest, CmdError> {
+    let words: Vec<&[u8]> = words.iter().collect();
+    HybridRequest::parse(&words, definition, &defaults(call), call.node.search.seed())
+        .map_err(refusal)
+}
+
+/// `FT.HYBRID name SEARCH query VSIM @field $vector …`
+pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
+    let (begun, index, words) = (Instant::now(), find(call, call.arg(1))?, call.argv.from(2));
+    let mut request = parse(call, &index.definition(), words)?;
+    let mut both = Both::default();
+    if call.live.settings.cluster_enabled {
+        for share in questions::ask::<Both>(call, &index, words, false).await? {
+            for (at, found) in share.found.into_iter().enumerate() {
+                both.found[at].extend(found);
+                both.warnings[at].add(share.warnings[at]);
+            }
+        }
+    } else {
+        both = look(call, &index, &request, None).await?;
+    }
+    check_time(call, both.warnings.iter().any(|one| one.timed_out))?;
+    request.keep_best(&mut both.found);
+    let mut warnings = Vec::new();
+    for (name, own) in SEARCHES.iter().zip(both.warnings) {
+        warnings.extend(own.texts().map(|text| format!("{text} ({name})")));
+    }
+    if let Some(options) = request.steps.cursor {
+        return reply_cursors(call, (&index, &request), both.found, options, &warnings);
+    }
+    let fused = request.fuse(both.found);
+    let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
+    let mut lines = Lines::new(&request.steps, &index, call.live.data.string_bytes_max);
+    let mut batch = Batch::default();
+    for (place, candidate) in fused.into_iter().enumerate() {
+        batch.rows.push((Locator(place as u64), candidate.score));
+        batch
+            .values
+            .extend(candidate.values.into_iter().chain(std::iter::repeat(Value::Null)).take(width));
+        lines.found.push(candidate.fields);
+    }
+    request.steps.aggregation.add(&mut batch).map_err(refusal)?;
+    let mut pipeline = Pipeline::new(Some(request.steps.aggregation), lines);
+    let lines = pipeline.next(call, request.rows_max).await?;
+    call.reply.map(4);
+    call.reply.bulk(b"total_results");
+    call.reply.unsigned(total as u64);
+    reply_results(call.reply, &lines);
+    reply_warnings(call.reply, &warnings);
+    call.reply.bulk(b"execution_time");
+    call.reply.double(profile::millis(begun.elapsed()));
+    Ok(())
+}
+
+impl Part for Both {
+    const KIND: &'static str = "hybrid";
+
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, slots, .. }: Asked<'_>,
+    ) -> Result<Both, CmdError> {
+        let request = parse(call, &index.definition(), words)?;
+        look(call, index, &request, slots).await
+    }
+}
+
+async fn look(
+    call: &mut NodeCall<'_>,
+    index: &Arc<SearchIndex>,
+    request: &HybridRequest,
+    slots: Option<&SlotRanges>,
+) -> Result<Both, CmdError> {
+    let (definition, mut both) = (index.definition(), Both::default());
+    let mut bytes_left = call.live.data.string_bytes_max;
+    for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
+        let found = search::look(call, index, (&definition, search), slots, None).await?;
+        both.warnings[at] = found.warnings;
+        for hit in found.hits {
+            // Its document may have gone meanwhile.
+            let Some(candidate) = load(call, &definition, request, hit).await else { continue };
+            let values = candidate.values.iter().map(|value| value.bytes().len() + 16);
+            let fields = candidate.fields.iter().map(|(name, text)| name.len() + text.len() + 48);
+            let bytes = values.chain(fields).sum();
+            bytes_left = bytes_left.checked_sub(bytes).ok_or(CmdError::ReplyTooLong)?;
+            both.found[at].push(candidate);
+        }
+    }
+    Ok(both)
+}
+
+/// Reads what the steps want of a document.
+async fn load(
+    call: &mut NodeCall<'_>,
+    definition: &Definition,
+    request: &HybridRequest,
+    Hit { key, score, sort, .. }: Hit,
+) -> Option<Candidate> {
+    let dialect = request.steps.options.dialect;
+    let (values, fields) = read(call, &key, |view| {
+        let found = view.key(&key);
+        let document = view.peek(&found)?;
+        let value = |name: &[u8]| {
+            let value = value_at(&key, &document, source_of(definition, name), dialect);
+            // A hash has texts only, and numbers are sorted in another way.
+            let is_number = |at: usize| definition.fields[at].kind == FieldKind::Numeric;
+            let number = value.number().filter(|_| definition.field(name).is_some_and(is_number));
+            number.map_or(value, Value::Number)
+        };
+        let sources = request.steps.aggregation.sources();
+        let values = sources.iter().map(|source| value(&source.field)).collect();
+        let fields =
+            lines::loads_all(&request.steps).then(|| content(&document, definition, dialect));
+        let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
+        Some((values, fields.collect()))
+    })
+    .await?;
+    // Only the search by a vector is sorted: by distances.
+    let score =
+        sort.and_then(|distance| distance.number()).map_or(score, |far| request.nearness(far));
+    Some(Candidate { key, score, values, fields })
+}
+
+/// `WITHCURSOR`: each search has a cursor with its keys and scores, as in Redis.
+fn reply_cursors(
+    call: &mut NodeCall<'_>,
+    (index, request): (&Arc<SearchIndex>, &HybridRequest),
+    found: [Vec<Candidate>; 2],
+    options: CursorOptions,
+    warnings: &[String],
+) -> CommandResult {
+    let [key, score]: [Arc<[u8]>; 2] = [b"__key"[..].into(), b"__score"[..].into()];
+    let line = |one: Candidate| Line {
+        values: vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())],
+        ..Line::default()
+    };
+    let mut numbers = Vec::new();
+    for found in found {
+        let mut lines = Lines::new(&request.steps, index, call.live.data.string_bytes_max);
+        found.into_iter().try_for_each(|one| lines.push(line(one)))?;
+        let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, lines));
+        numbers.push(if pipeline.is_over() {
+            0
+        } else {
+            cursors.keep(index, pipeline, options)?
+        });
+    }
+    call.reply.map(3);
+    for (name, number) in SEARCHES.iter().zip(numbers) {
+        call.reply.bulk(name.as_bytes());
+        call.reply.unsigned(number);
+    }
+    reply_warnings(call.reply, warnings);
+    Ok(())
+}
+
+fn reply_results(reply: &mut Reply, lines: &[Line]) {
+    reply.bulk(b"results");
+    reply.array(lines.len());
+    for line in lines {
+        reply.map(line.values.len());
+        for (name, value) in &line.values {
+            reply.bulk(name);
+            lines::reply_value(reply, value, false);
+        }
+    }
+}
+
+fn reply_warnings(reply: &mut Reply, warnings: &[String]) {
+    reply.bulk(b"warnings");
+    reply.array(warnings.len());
+    warnings.iter().for_each(|text| reply.bulk(text.as_bytes()));
+}

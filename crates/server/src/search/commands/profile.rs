@@ -1,0 +1,206 @@
+//! `FT.PROFILE`: an answer, and what it has cost each master.
+//!
+//! Parts of a query are read together, a window of documents at a time, so a clock cannot tell them apart. Instead,
+//! each part is asked once more by itself, after the answer is made.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use slotward_commands::CmdError;
+use slotward_resp::{Protocol, Reply};
+use slotward_search::{Hits, Query, RequestOptions, Run};
+use slotward_topology::SlotRanges;
+
+use super::super::SearchIndex;
+use super::super::execution::{Looking, Spent, rest};
+use super::collect::collect;
+use super::warnings::Warnings;
+use super::{aggregate, find, search};
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// What a query has cost one node.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Profile {
+    total: Duration,
+    parsing: Duration,
+    spent: Spent,
+    warnings: Warnings,
+    /// Each before those inside it.
+    parts: Vec<Measured>,
+}
+
+/// A part of the query, asked by itself.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Measured {
+    depth: usize,
+    kind: String,
+    term: Option<String>,
+    time: Duration,
+    documents: u64,
+}
+
+/// Measures a query on this node.
+pub(super) struct Profiler {
+    begun: Instant,
+    parsing: Duration,
+    query: Arc<Query>,
+    options: RequestOptions,
+}
+
+impl Profiler {
+    /// For a query that has been read between that moment and now.
+    pub(super) fn new(begun: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
+        Profiler { begun, parsing: begun.elapsed(), query: query.clone(), options: options.clone() }
+    }
+
+    /// The query has been answered. Asks its parts, all of them within the time that it had.
+    pub(super) async fn finish(
+        self,
+        call: &mut NodeCall<'_>,
+        index: &Arc<SearchIndex>,
+        slots: Option<&SlotRanges>,
+        (spent, warnings): (Spent, Warnings),
+    ) -> Result<Profile, CmdError> {
+        let (total, parsing) = (self.begun.elapsed(), self.parsing);
+        let mut profile = Profile { total, parsing, spent, warnings, parts: Vec::new() };
+        let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
+        let how = (self.options.dialect, timeout);
+        for part in self.query.parts() {
+            let run = index.look(|content| Run::new(&content.index, part.query(), &[], None));
+            let looking = Looking::new(index.clone(), run, &[], how, slots);
+            let (looking, hits) = collect(call, looking, Hits::by_score(0, 0)).await?;
+            let (kind, time, documents) = (part.kind.to_owned(), looking.spent.index, hits.total());
+            profile.parts.push(Measured {
+                depth: part.depth,
+                kind,
+                term: part.term,
+                time,
+                documents,
+            });
+            if timeout > 0 && self.begun.elapsed() - total > Duration::from_millis(timeout) {
+                profile.warnings.timed_out = true;
+                break;
+            }
+            rest(call).await;
+        }
+        Ok(profile)
+    }
+}
+
+/// Writes an answer, and the profiles behind it if there are some. The form is that of Redis 8.
+///
+/// `last_stage` names what the command does beside reading index and documents.
+pub(super) fn reply(
+    reply: &mut Reply,
+    (profiles, begun, last_stage): (&[Profile], Instant, &str),
+    answer: impl FnOnce(&mut Reply),
+) {
+    if profiles.is_empty() {
+        return answer(reply);
+    }
+    if reply.protocol() == Protocol::Resp2 {
+        reply.array(2);
+        answer(reply);
+    } else {
+        reply.map(2);
+        reply.bulk(b"Results");
+        answer(reply);
+        reply.bulk(b"Profile");
+    }
+    reply.map(2);
+    reply.bulk(b"Shards");
+    reply.array(profiles.len());
+    profiles.iter().for_each(|profile| profile.reply(reply, last_stage));
+    reply.bulk(b"Coordinator");
+    if profiles.len() == 1 {
+        return reply.map(0);
+    }
+    reply.map(1);
+    reply_time(reply, "Total Coordinator time", begun.elapsed());
+}
+
+impl Profile {
+    fn reply(&self, reply: &mut Reply, last_stage: &str) {
+        let Spent { index, loads, documents, loaded } = self.spent;
+        reply.map(6);
+        reply_time(reply, "Total profile time", self.total);
+        reply_time(reply, "Parsing time", self.parsing);
+        // It is made as the query is read.
+        reply_time(reply, "Pipeline creation time", Duration::ZERO);
+        reply_text(reply, "Warning", self.warnings.texts().next().unwrap_or("None"));
+        reply.bulk(b"Iterators profile");
+        reply_part(reply, &self.parts);
+        reply.bulk(b"Result processors profile");
+        let other = self.total.saturating_sub(self.parsing + index + loads);
+        let stages = [
+            ("Index", index, documents),
+            ("Loader", loads, loaded),
+            (last_stage, other, documents),
+        ];
+        let stages = stages.into_iter().filter(|(kind, ..)| *kind != "Loader" || loaded > 0);
+        reply.array(stages.clone().count());
+        for (kind, time, count) in stages {
+            reply.map(3);
+            reply_text(reply, "Type", kind);
+            reply_time(reply, "Time", time);
+            reply.bulk(b"Counter");
+            reply.unsigned(count);
+        }
+    }
+}
+
+/// Writes the first part. The others are inside it.
+fn reply_part(reply: &mut Reply, parts: &[Measured]) {
+    let Some((part, inner)) = parts.split_first() else { return reply.map(0) };
+    reply.map(3 + usize::from(part.term.is_some()) + usize::from(!inner.is_empty()));
+    reply_text(reply, "Type", &part.kind);
+    part.term.iter().for_each(|term| reply_text(reply, "Term", term));
+    reply_time(reply, "Time", part.time);
+    reply.bulk(b"Counter");
+    reply.unsigned(part.documents);
+    if inner.is_empty() {
+        return;
+    }
+    if !matches!(&*part.kind, "INTERSECT" | "UNION") {
+        reply.bulk(b"Child iterator");
+        return reply_part(reply, inner);
+    }
+    let children = inner.chunk_by(|_, next| next.depth > part.depth + 1);
+    reply.bulk(b"Child iterators");
+    reply.array(children.clone().count());
+    children.for_each(|child| reply_part(reply, child));
+}
+
+fn reply_text(reply: &mut Reply, name: &str, text: &str) {
+    reply.bulk(name.as_bytes());
+    reply.bulk(text.as_bytes());
+}
+
+fn reply_time(reply: &mut Reply, name: &str, time: Duration) {
+    reply.bulk(name.as_bytes());
+    reply.double(millis(time));
+}
+
+pub(super) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
+/// `FT.PROFILE name SEARCH|AGGREGATE [LIMITED] QUERY query …`
+pub(super) async fn profile(call: &mut NodeCall<'_>) -> CommandResult {
+    let index = find(call, call.arg(1))?;
+    let is_search = call.is_word(2, "SEARCH");
+    if !is_search && !call.is_word(2, "AGGREGATE") {
+        return Err(CmdError::text("No `SEARCH` or `AGGREGATE` provided"));
+    }
+    let at = if call.is_word(3, "LIMITED") { 4 } else { 3 };
+    if !call.is_word(at, "QUERY") {
+        return Err(CmdError::text("The QUERY keyword is expected"));
+    }
+    let words = call.argv.from(at + 1);
+    if is_search {
+        search::run(call, index, words, true).await
+    } else {
+        aggregate::run(call, index, words, true).await
+    }
+}

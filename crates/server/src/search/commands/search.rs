@@ -1,0 +1,444 @@
+//! `FT.SEARCH`
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use slotward_commands::CmdError;
+use slotward_keyspace::ValueRef;
+use slotward_resp::{Args, Protocol, Reply};
+use slotward_search::{
+    Batch, Definition, Dialect, KeyType, Locator, Marker, Row, SearchRequest, Value,
+};
+use slotward_topology::SlotRanges;
+
+use super::super::SearchIndex;
+use super::super::execution::{Looking, Spent, catch_up, prepare_loads, read, refusal};
+use super::super::shown::{Shown, content, field_at, reply_expanded};
+use super::collect::collect;
+use super::profile::{self, Profile, Profiler};
+use super::questions::{self, Asked, Part};
+use super::settings::{check_time, client_defaults, defaults};
+use super::warnings::Warnings;
+use super::{find, wire};
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// What is found.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Found {
+    /// How many documents fit.
+    pub(super) total: u64,
+    pub(super) hits: Vec<Hit>,
+    pub(super) warnings: Warnings,
+    /// Of each node that has looked, if they were wanted.
+    pub(super) profiles: Vec<Profile>,
+}
+
+/// A document of the reply.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Hit {
+    pub(super) key: Box<[u8]>,
+    pub(super) score: f64,
+    /// What the documents are sorted by, if not by scores.
+    #[serde(with = "wire::sort")]
+    pub(super) sort: Option<Value>,
+    pub(super) payload: Option<Vec<u8>>,
+    /// How far its vector is from that of a `KNN`.
+    pub(super) distance: Option<f64>,
+    /// `EXPLAINSCORE`: a line for each part of the score, with a space in front for each level.
+    pub(super) explanation: Option<Vec<u8>>,
+    pub(super) fields: Vec<Shown>,
+}
+
+impl Hit {
+    /// What it takes in a reply, about.
+    fn bytes(&self) -> usize {
+        let fields = self.fields.iter().map(|(name, text)| name.len() + text.len() + 16);
+        self.key.len() + fields.sum::<usize>() + 64
+    }
+}
+
+/// `FT.SEARCH name query …`
+pub(super) async fn search(call: &mut NodeCall<'_>) -> CommandResult {
+    let index = find(call, call.arg(1))?;
+    let words = call.argv.from(2);
+    run(call, index, words, false).await
+}
+
+/// Answers a query, and says how long it has taken if somebody wants to know.
+pub(super) async fn run(
+    call: &mut NodeCall<'_>,
+    index: Arc<SearchIndex>,
+    words: Args<'_>,
+    is_profiled: bool,
+) -> CommandResult {
+    let begun = Instant::now();
+    let arguments: Vec<&[u8]> = words.iter().collect();
+    let settings = client_defaults(call);
+    let definition = index.definition();
+    let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
+    index.note_dialect(request.options.dialect);
+    let found = if call.live.settings.cluster_enabled {
+        merge(&request, questions::ask(call, &index, words, is_profiled).await?)
+    } else {
+        look(call, &index, (&definition, &request), None, is_profiled.then_some(begun)).await?
+    };
+    check_time(call, found.warnings.timed_out && !is_profiled)?;
+    let profiles = (&found.profiles[..], begun, "Sorter");
+    profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
+    Ok(())
+}
+
+impl Part for Found {
+    const KIND: &'static str = "search";
+
+    /// Finds as many documents as may be in the reply.
+    async fn find(
+        call: &mut NodeCall<'_>,
+        Asked { index, words, slots, is_profiled }: Asked<'_>,
+    ) -> Result<Found, CmdError> {
+        let profiled_since = is_profiled.then(Instant::now);
+        let words: Vec<&[u8]> = words.iter().collect();
+        let (settings, definition) = (defaults(call), index.definition());
+        let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
+        match request.query.nearest_count() {
+            _ if request.count == 0 => {}
+            // Which of them are the nearest of all shows later.
+            Some(nearest) => (request.offset, request.count) = (0, nearest),
+            None => request.count += std::mem::take(&mut request.offset),
+        }
+        look(call, index, (&definition, &request), slots, profiled_since).await
+    }
+}
+
+/// Puts the shares of all masters together.
+fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
+    let mut found = Found::default();
+    let mut all = Vec::new();
+    for share in shares {
+        found.total += share.total;
+        found.warnings.add(share.warnings);
+        found.profiles.extend(share.profiles);
+        all.extend(share.hits);
+    }
+    found.total = found.total.min(request.enough().unwrap_or(u64::MAX));
+    if let Some(count) = request.query.nearest_count() {
+        // Each master has found as many.
+        let distance = |hit: &Hit| hit.distance.unwrap_or(f64::MAX);
+        all.sort_by(|one, other| distance(one).total_cmp(&distance(other)));
+        all.truncate(count);
+        found.total = found.total.min(count as u64);
+    }
+    let mut all: Vec<Option<Hit>> = all.into_iter().map(Some).collect();
+    // They are sorted once more, by what they were sorted by there.
+    let (mut hits, mut batch) = (request.hits(), Batch::default());
+    for (place, hit) in all.iter().flatten().enumerate() {
+        batch.rows.push((Locator(place as u64), hit.score));
+        batch.values.extend(hit.sort.clone());
+    }
+    hits.add(&mut batch);
+    let take = |row: Row| all[row.locator?.0 as usize].take();
+    found.hits = hits.finish().into_iter().filter_map(take).collect();
+    found
+}
+
+/// Finds documents on this node.
+pub(super) async fn look(
+    call: &mut NodeCall<'_>,
+    index: &Arc<SearchIndex>,
+    (definition, request): (&Definition, &SearchRequest),
+    slots: Option<&SlotRanges>,
+    profiled_since: Option<Instant>,
+) -> Result<Found, CmdError> {
+    let profiler = profiled_since.map(|at| Profiler::new(at, &request.query, &request.options));
+    catch_up(call, index).await;
+    let marker = index.look(|content| request.marker(&content.index)).map_err(refusal)?;
+    let run = index.look(|content| {
+        let mut run = request.run(&content.index);
+        if let Some(keys) = &request.options.in_keys {
+            run.only(keys.iter().filter_map(|key| content.number(key)));
+        }
+        run
+    });
+    let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
+    let how = (request.options.dialect, timeout);
+    let looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
+    let (looking, hits) = collect(call, looking, request.hits()).await?;
+    let mut found = Found { total: hits.total(), warnings: looking.warnings(), ..Found::default() };
+    let rows = hits.finish();
+    let sorted_at = Instant::now();
+    found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
+    if request.options.explain_scores {
+        explain(call, index, request, &mut found).await?;
+    }
+    if let Some(profiler) = profiler {
+        let spent = Spent {
+            documents: found.total,
+            loads: looking.spent.loads + sorted_at.elapsed(),
+            loaded: looking.spent.loaded + found.hits.len() as u64,
+            ..looking.spent
+        };
+        found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await?);
+    }
+    Ok(found)
+}
+
+/// Reads the documents of the reply. Those that have gone meanwhile are taken from the total.
+async fn load(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    (definition, request): (&Definition, &SearchRequest),
+    rows: Vec<Row>,
+    marker: Option<Marker>,
+    total: &mut u64,
+) -> Result<Vec<Hit>, CmdError> {
+    let (mut hits, mut bytes) = (Vec::new(), 0);
+    let mut keys = keys_of(index, &rows);
+    for (number, row) in rows.into_iter().enumerate() {
+        prepare_loads(call, &keys[number..], number).await;
+        let Some(mut hit) = describe(call, definition, request, row, keys[number].take()).await
+        else {
+            *total -= 1;
+            continue;
+        };
+        if let Some(marker) = &marker {
+            for (name, text) in &mut hit.fields {
+                *text = marker.show(name, text).into_owned();
+            }
+        }
+        bytes += hit.bytes();
+        if bytes > call.live.data.string_bytes_max {
+            return Err(CmdError::ReplyTooLong);
+        }
+        hits.push(hit);
+    }
+    Ok(hits)
+}
+
+/// Looks at the documents of the reply once more, to say how their scores come about.
+async fn explain(
+    call: &mut NodeCall<'_>,
+    index: &Arc<SearchIndex>,
+    request: &SearchRequest,
+    found: &mut Found,
+) -> CommandResult {
+    let run = index.look(|content| {
+        let mut run = request.run(&content.index);
+        run.only(found.hits.iter().filter_map(|hit| content.number(&hit.key)));
+        run.explain_scores();
+        run
+    });
+    let width = run.columns().len();
+    let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
+    let mut looking =
+        Looking::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
+    let (mut texts, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
+    while looking.can_go_on() {
+        let mut batch = Batch::default();
+        looking.step(call, &mut batch).await;
+        for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
+            let text = values[width - 1].bytes().into_owned();
+            bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;
+            texts.extend(index.look(|content| Some((content.key(*locator)?.to_vec(), text))));
+        }
+    }
+    found.warnings.timed_out |= looking.timed_out;
+    found.hits.iter_mut().for_each(|hit| hit.explanation = texts.remove(&*hit.key));
+    Ok(())
+}
+
+/// The keys of those documents that are still there.
+fn keys_of(index: &SearchIndex, rows: &[Row]) -> Vec<Option<Box<[u8]>>> {
+    let locators = rows.iter().map(|row| row.locator.expect("documents are somewhere"));
+    index.look(|content| locators.map(|locator| content.key(locator).map(Box::from)).collect())
+}
+
+/// Reads what the reply has of a document. `None` if it is gone.
+async fn describe(
+    call: &mut NodeCall<'_>,
+    definition: &Definition,
+    request: &SearchRequest,
+    row: Row,
+    key: Option<Box<[u8]>>,
+) -> Option<Hit> {
+    let key = key?;
+    let sorted = request.sort_by.is_some();
+    let sort = sorted.then(|| row.values[0].plain().clone());
+    let (fields, payload) = read(call, &key, |view| {
+        let found = view.key(&key);
+        let document = view.peek(&found)?;
+        let dialect = request.options.dialect;
+        let payload = definition.payload_source().filter(|_| request.options.with_payloads);
+        let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
+        Some((fields(&key, &document, (definition, request), &row), payload))
+    })
+    .await?;
+    let is_near = request.query.nearest_count().is_some();
+    let distance = row.values.last().filter(|_| is_near).and_then(Value::number);
+    Some(Hit { key, score: row.score, sort, payload, distance, explanation: None, fields })
+}
+
+/// The fields that the reply has of a document.
+fn fields(
+    key: &[u8],
+    document: &ValueRef<'_>,
+    (definition, request): (&Definition, &SearchRequest),
+    row: &Row,
+) -> Vec<Shown> {
+    if request.options.no_content {
+        return Vec::new();
+    }
+    let dialect = request.options.dialect;
+    // What the query says of the document, such as a distance.
+    let columns = request.columns();
+    let first = usize::from(request.sort_by.is_some());
+    let own: BTreeMap<&[u8], &Value> =
+        columns.iter().zip(&row.values).skip(first).map(|(name, value)| (&**name, value)).collect();
+    let is_expanded = request.options.is_expanded;
+    let text_of = |value: &Value| match value {
+        // With all digits: it becomes a number again.
+        Value::Number(number) if is_expanded => number.to_string().into_bytes(),
+        _ => value.bytes().into_owned(),
+    };
+    if let Some(returned) = &request.returned {
+        let field = |one: &slotward_search::Returned| {
+            let text = match own.get(&*one.source) {
+                Some(value) => (!value.is_null()).then(|| text_of(value)),
+                None => field_at(key, document, &one.source, dialect),
+            };
+            Some((one.name.clone(), text?))
+        };
+        return returned.iter().filter_map(field).collect();
+    }
+    let mut fields: Vec<Shown> = Vec::new();
+    for (name, value) in columns.iter().zip(&row.values) {
+        if !value.is_null() && !fields.iter().any(|(known, _)| known == name) {
+            let shows_matches = definition.key_type == KeyType::Json && dialect >= Dialect::Three;
+            let field = definition.field(name).map(|field| &definition.fields[field]);
+            let field = field.filter(|field| shows_matches && (is_expanded || !field.sortable));
+            let matches = field.and_then(|field| field_at(key, document, &field.source, dialect));
+            fields.push((name.clone(), matches.unwrap_or_else(|| text_of(value))));
+        }
+    }
+    let known = fields.len();
+    for (name, text) in content(document, definition, dialect) {
+        match fields[..known].iter_mut().find(|(known, _)| *known == name) {
+            // As it was written, not as it is sorted.
+            Some((_, shown)) => *shown = text,
+            None => fields.push((name, text)),
+        }
+    }
+    fields
+}
+
+fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
+    let options = &request.options;
+    if reply.protocol() == Protocol::Resp2 {
+        let each = 1
+            + usize::from(options.with_scores)
+            + usize::from(options.with_payloads)
+            + usize::from(options.with_sort_keys)
+            + usize::from(!options.no_content);
+        reply.array(1 + found.hits.len() * each);
+        reply.unsigned(found.total);
+    } else {
+        reply.map(5);
+        reply.bulk(b"attributes");
+        reply.array(0);
+        reply.bulk(b"total_results");
+        reply.unsigned(found.total);
+        reply.bulk(b"format");
+        reply.bulk(format_name(options.is_expanded));
+        reply.bulk(b"results");
+        reply.array(found.hits.len());
+    }
+    let returned = request.returned.iter().flatten();
+    let keys = returned.filter(|one| *one.source == *b"__key").map(|one| &*one.name).collect();
+    for hit in &found.hits {
+        reply_hit(reply, request, hit, &keys);
+    }
+    if reply.protocol() != Protocol::Resp2 {
+        found.warnings.reply(reply);
+    }
+}
+
+/// What a reply in RESP3 calls the form of its values.
+pub(super) fn format_name(is_expanded: bool) -> &'static [u8] {
+    if is_expanded { b"EXPAND" } else { b"STRING" }
+}
+
+/// Fields with these names are the document's key.
+fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTreeSet<&[u8]>) {
+    let options = &request.options;
+    let is_map = reply.protocol() != Protocol::Resp2;
+    let name = |reply: &mut Reply, name: &str| {
+        if is_map {
+            reply.bulk(name.as_bytes());
+        }
+    };
+    if is_map {
+        let parts = [
+            options.with_scores,
+            options.with_payloads,
+            options.with_sort_keys,
+            !options.no_content,
+        ];
+        reply.map(2 + parts.into_iter().filter(|is_there| *is_there).count());
+    }
+    name(reply, "id");
+    reply.bulk(&hit.key);
+    if options.with_scores {
+        name(reply, "score");
+        if options.explain_scores {
+            reply.array(2);
+        }
+        reply.double(hit.score);
+        if options.explain_scores {
+            // The document may have changed before it was looked at again.
+            let text = hit.explanation.as_deref().unwrap_or(b"No explanation");
+            reply_explanation(reply, &text.split(|byte| *byte == b'\n').collect::<Vec<_>>());
+        }
+    }
+    if options.with_payloads {
+        name(reply, "payload");
+        reply.bulk_or_null(hit.payload.as_deref());
+    }
+    if options.with_sort_keys {
+        name(reply, "sortkey");
+        let key = hit.sort.as_ref().and_then(Value::sort_key);
+        reply.bulk_or_null(key.as_deref());
+    }
+    if !options.no_content {
+        name(reply, "extra_attributes");
+        reply.map(hit.fields.len());
+        for (name, text) in &hit.fields {
+            reply.bulk(name);
+            if !options.is_expanded || keys.contains(&**name) {
+                reply.bulk(text);
+            } else if let Some(distance) = slotward_commands::parse_double(text) {
+                reply.double(distance);
+            } else {
+                reply_expanded(reply, text);
+            }
+        }
+    }
+    name(reply, "values");
+    if is_map {
+        reply.array(0);
+    }
+}
+
+/// A line, or a line with the list of its parts, which are the other lines.
+fn reply_explanation(reply: &mut Reply, lines: &[&[u8]]) {
+    let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
+    let (first, rest) = lines.split_first().expect("a part has a line");
+    if rest.is_empty() {
+        return reply.bulk(first.trim_ascii_start());
+    }
+    reply.array(2);
+    reply.bulk(first.trim_ascii_start());
+    let parts = rest.chunk_by(|_, next| depth(next) > depth(first) + 1);
+    reply.array(parts.clone().count());
+    parts.for_each(|part| reply_explanation(reply, part));
+}
