@@ -29,8 +29,9 @@ pub(crate) const CRATES: &[Crate] = &[
     pure("timeseries", &["types"]),
     pure("sketch", &["types"]),
     pure("suggest", &["types"]),
-    pure("keyspace", &["types", "json", "timeseries", "sketch", "suggest"]),
-    pure("search", &["types"]),
+    pure("hnsw", &[]),
+    pure("keyspace", &["types", "hnsw", "json", "timeseries", "sketch", "suggest"]),
+    pure("search", &["types", "hnsw"]),
     pure("rdb", &["types", "json", "timeseries", "sketch", "suggest", "keyspace"]),
     pure(
         "commands",

@@ -1,18 +1,9 @@
-//! The graph that finds near vectors: a navigable small world in layers (HNSW).
-//!
-//! Every row is in layer 0 and has links to rows near it. A few rows of each layer
-//! are in the next layer too, where links reach farther. A search walks down from the row where the graph is entered,
-//! and in each layer keeps the best that it has seen.
-//!
-//! **Invariant:** links go both ways, so a row that is removed knows all that know it.
+//! Stores the HNSW graph of a vector field. The algorithms are in `slotward_hnsw`.
 
 use std::cmp::Reverse;
 
+use slotward_hnsw::{self as hnsw, Links, LinksMut, Neighbour, Rows, Target, Walk};
 use slotward_types::prefetch;
-
-use super::Near;
-use super::rows::Rows;
-use super::walk::Walk;
 
 /// The highest layer.
 const LEVEL_MAX: u32 = 15;
@@ -23,21 +14,11 @@ const SEARCH_NARROWING: usize = 3;
 /// The same for the search for a new row's neighbours, which keeps many more.
 const BUILD_NARROWING: usize = 12;
 
-/// Links of a removed row that are looked at together: the work grows with its square.
-const RECONNECTED_TOGETHER: usize = 64;
-
 /// How far rows are from each other.
 pub(super) trait Space {
     fn between(&self, a: u32, b: u32) -> f64;
     /// How far rows are from this one.
     fn target_at(&self, row: u32) -> Box<dyn Target + '_>;
-}
-
-/// How far rows are from what is looked for.
-pub(super) trait Target {
-    fn distance(&self, row: u32) -> f64;
-    /// Replaces `out` by these rows with their distances. That is quicker than one by one.
-    fn distances(&self, rows: &[u32], out: &mut Vec<Near>);
 }
 
 /// Links between rows.
@@ -64,14 +45,14 @@ pub(crate) struct Place {
 /// The rows of one layer that are near a new one.
 #[derive(Debug)]
 struct Neighbours {
-    found: Vec<Near>,
+    found: Vec<Neighbour>,
     /// Those of them that it is to be linked with.
-    chosen: Vec<Near>,
+    chosen: Vec<Neighbour>,
 }
 
 impl Place {
     /// The rows that were found, with their distances from the new one.
-    pub(super) fn nears(&self) -> impl Iterator<Item = &Near> {
+    pub(super) fn nears(&self) -> impl Iterator<Item = &Neighbour> {
         self.layers.iter().flat_map(|neighbours| &neighbours.found)
     }
 }
@@ -82,84 +63,8 @@ impl Graph {
         Graph { links_max, base, upper: Vec::new(), upper_bytes: 0, entry: None, seed }
     }
 
-    /// One more than the highest row that was ever linked.
-    pub(super) fn rows(&self) -> usize {
-        self.upper.len()
-    }
-
-    #[inline]
-    pub(super) fn links(&self, row: u32, layer: usize) -> &[u32] {
-        match layer.checked_sub(1) {
-            None => {
-                let links = self.base.row(row);
-                &links[1..=links[0] as usize]
-            }
-            Some(above) => &self.upper[row as usize][above],
-        }
-    }
-
-    /// Asks the processor to fetch a row's links, or the way to them.
-    #[inline]
-    pub(super) fn prefetch_links(&self, row: u32, layer: usize) {
-        if layer > 0 {
-            return prefetch((&raw const self.upper[row as usize]).cast());
-        }
-        let links = self.base.row(row);
-        for at in [0, self.links_max, 2 * self.links_max] {
-            prefetch(links.as_ptr().wrapping_add(at).cast());
-        }
-    }
-
     fn level(&self, row: u32) -> usize {
         self.upper[row as usize].len()
-    }
-
-    fn room(&self, layer: usize) -> usize {
-        if layer == 0 { 2 * self.links_max } else { self.links_max }
-    }
-
-    fn has_room(&self, row: u32, layer: usize) -> bool {
-        self.links(row, layer).len() < self.room(layer)
-    }
-
-    fn add_one_way(&mut self, from: u32, to: u32, layer: usize) {
-        match layer.checked_sub(1) {
-            None => {
-                let links = self.base.row_mut(from);
-                links[0] += 1;
-                links[links[0] as usize] = to;
-            }
-            Some(above) => {
-                let links = &mut self.upper[from as usize][above];
-                let before = links.capacity();
-                links.push(to);
-                self.upper_bytes += (links.capacity() - before) * size_of::<u32>();
-            }
-        }
-    }
-
-    fn remove_one_way(&mut self, from: u32, to: u32, layer: usize) {
-        let at = self.links(from, layer).iter().position(|link| *link == to);
-        let at = at.expect("links go both ways");
-        match layer.checked_sub(1) {
-            None => {
-                let links = self.base.row_mut(from);
-                let last = links[0] as usize;
-                links.copy_within(at + 2..=last, at + 1);
-                links[0] -= 1;
-            }
-            Some(above) => drop(self.upper[from as usize][above].remove(at)),
-        }
-    }
-
-    fn link(&mut self, a: u32, b: u32, layer: usize) {
-        self.add_one_way(a, b, layer);
-        self.add_one_way(b, a, layer);
-    }
-
-    fn unlink(&mut self, a: u32, b: u32, layer: usize) {
-        self.remove_one_way(a, b, layer);
-        self.remove_one_way(b, a, layer);
     }
 
     // --- searching
@@ -172,14 +77,15 @@ impl Graph {
         keep: usize,
         looks: &mut usize,
         accept: impl FnMut(u32) -> bool,
-    ) -> Vec<Near> {
+    ) -> Vec<Neighbour> {
         let Some(entry) = self.entry else { return Vec::new() };
-        let mut walk = Walk::new(self, target, entry, *looks);
+        let mut walk = Walk::new(self, target, entry);
+        walk.distance_budget = *looks;
         for layer in (1..=self.level(entry)).rev() {
-            walk.through(layer, keep / SEARCH_NARROWING + 1, |_| true);
+            walk.search_layer(layer, keep / SEARCH_NARROWING + 1, |_| true);
         }
-        let found = walk.through(0, keep, accept);
-        *looks = walk.looks;
+        let found = walk.search_layer(0, keep, accept);
+        *looks = walk.distance_budget;
         found
     }
 
@@ -196,13 +102,15 @@ impl Graph {
         let Some(entry) = self.entry else { return place };
         let layers = self.layers_with_others(row);
         let target = space.target_at(row);
-        let mut walk = Walk::new(self, &*target, entry, usize::MAX);
+        let mut walk = Walk::new(self, &*target, entry);
         for layer in (layers..=self.level(entry)).rev() {
-            walk.through(layer, candidates / BUILD_NARROWING + 1, |_| true);
+            walk.search_layer(layer, candidates / BUILD_NARROWING + 1, |_| true);
         }
         for layer in (0..layers).rev() {
-            let found = walk.through(layer, candidates, |_| true);
-            place.layers.push(Neighbours { chosen: choose(space, &found, self.links_max), found });
+            let found = walk.search_layer(layer, candidates, |_| true);
+            let chosen =
+                hnsw::select_neighbours(&found, self.links_max, |a, b| space.between(a, b));
+            place.layers.push(Neighbours { chosen, found });
         }
         place.layers.reverse();
         place
@@ -226,18 +134,13 @@ impl Graph {
         self.upper_bytes += size_of_val(&*lists);
         while self.upper.len() <= row as usize {
             self.upper.push(Box::default());
-            self.base.push(&vec![0; 2 * self.links_max + 1]);
+            self.base.push(std::iter::repeat_n(0, 2 * self.links_max + 1));
         }
         self.upper[row as usize] = lists;
         for (layer, neighbours) in place.layers.iter().enumerate() {
-            for &near in &neighbours.chosen {
-                if self.has_room(near.row, layer) || self.make_room(space, near, row, layer) {
-                    self.link(row, near.row, layer);
-                }
-            }
-            if self.links(row, layer).is_empty() {
-                self.force_link(row, &neighbours.found, layer);
-            }
+            hnsw::connect(self, row, layer, &neighbours.chosen, &neighbours.found, |_, a, b| {
+                space.between(a, b)
+            });
         }
         if self.entry.is_none_or(|entry| level > self.level(entry)) {
             self.entry = Some(row);
@@ -253,71 +156,12 @@ impl Graph {
             as usize
     }
 
-    /// Takes a link away from a row that has no room for the new one, if the new one is worth it: the
-    /// farthest that can be reached through a nearer one, else the farthest. No row is left with few.
-    fn make_room(
-        &mut self,
-        space: &(impl Space + ?Sized),
-        at: Near,
-        new: u32,
-        layer: usize,
-    ) -> bool {
-        let few = self.room(layer) / 4;
-        let near = |row: &u32| Near { distance: space.between(at.row, *row), row: *row };
-        let mut links: Vec<Near> = self.links(at.row, layer).iter().map(near).collect();
-        links.sort_unstable_by(|a, b| b.cmp(a));
-        let mut farthest = None;
-        for (index, far) in links.iter().enumerate() {
-            if far.distance <= at.distance {
-                break;
-            }
-            if self.links(far.row, layer).len() <= few {
-                continue;
-            }
-            farthest.get_or_insert(far.row);
-            let shadows = |row: u32| space.between(row, far.row) < far.distance;
-            if shadows(new) || links[index + 1..].iter().rev().any(|near| shadows(near.row)) {
-                farthest = Some(far.row);
-                break;
-            }
-        }
-        if let Some(row) = farthest {
-            self.unlink(at.row, row, layer);
-        }
-        farthest.is_some()
-    }
-
-    /// Links a row that none had room for with the nearest that has, or that can part with a row that
-    /// has other links.
-    fn force_link(&mut self, row: u32, found: &[Near], layer: usize) {
-        for near in found {
-            if !self.has_room(near.row, layer) {
-                let mut links = self.links(near.row, layer).iter().copied();
-                let other = links.rfind(|other| self.links(*other, layer).len() > 1);
-                let Some(other) = other else { continue };
-                self.unlink(near.row, other, layer);
-            }
-            self.link(row, near.row, layer);
-            return;
-        }
-    }
-
     // --- shrinking
 
     /// Takes a row out and links its neighbours with each other.
     pub(super) fn remove(&mut self, row: u32, space: &(impl Space + ?Sized)) {
         for layer in 0..=self.level(row) {
-            let links = self.links(row, layer).to_vec();
-            for other in &links {
-                self.unlink(row, *other, layer);
-            }
-            let mut rest = &links[..];
-            while rest.len() > 1 {
-                let block = &rest[..rest.len().min(RECONNECTED_TOGETHER)];
-                self.reconnect(block, space, layer);
-                // Blocks share a row, so that all stay connected.
-                rest = &rest[block.len() - 1..];
-            }
+            hnsw::disconnect(self, row, layer, |_, a, b| space.between(a, b));
         }
         let lists = std::mem::take(&mut self.upper[row as usize]);
         let links: usize = lists.iter().map(Vec::capacity).sum();
@@ -337,38 +181,6 @@ impl Graph {
         self.entry = rows.max_by_key(|row| (self.level(*row), Reverse(*row)));
     }
 
-    /// Links rows that were connected through one that is gone: first so that each can be reached from
-    /// each, then so that none has lost a link, the nearest pairs first.
-    fn reconnect(&mut self, rows: &[u32], space: &(impl Space + ?Sized), layer: usize) {
-        let mut groups: Vec<usize> = (0..rows.len()).collect();
-        let mut pairs = Vec::new();
-        for a in 0..rows.len() {
-            for b in a + 1..rows.len() {
-                if self.links(rows[a], layer).contains(&rows[b]) {
-                    unite(&mut groups, a, b);
-                } else {
-                    pairs.push((space.between(rows[a], rows[b]), a, b));
-                }
-            }
-        }
-        pairs.sort_unstable_by(|x, y| x.0.total_cmp(&y.0).then((x.1, x.2).cmp(&(y.1, y.2))));
-        let mut gained = vec![false; rows.len()];
-        for only_apart in [true, false] {
-            for &(_, a, b) in &pairs {
-                let is_wanted = if only_apart {
-                    groups[a] != groups[b]
-                } else {
-                    (!gained[a] || !gained[b]) && !self.links(rows[a], layer).contains(&rows[b])
-                };
-                if is_wanted && self.has_room(rows[a], layer) && self.has_room(rows[b], layer) {
-                    self.link(rows[a], rows[b], layer);
-                    unite(&mut groups, a, b);
-                    (gained[a], gained[b]) = (true, true);
-                }
-            }
-        }
-    }
-
     /// Bytes behind it.
     pub(super) fn heap_bytes(&self) -> usize {
         let upper = self.upper.capacity() * size_of::<Box<[Vec<u32>]>>();
@@ -376,30 +188,66 @@ impl Graph {
     }
 }
 
-/// Of what was found, nearest first, those that lie in different directions: none is nearer to one chosen
-/// before than to the new row. Then the nearest others, up to half of what may be.
-fn choose(space: &(impl Space + ?Sized), found: &[Near], most: usize) -> Vec<Near> {
-    let mut chosen: Vec<Near> = Vec::with_capacity(most);
-    let mut others = Vec::new();
-    for near in found {
-        if chosen.len() == most {
-            break;
-        }
-        if chosen.iter().all(|other| space.between(other.row, near.row) >= near.distance) {
-            chosen.push(*near);
-        } else {
-            others.push(*near);
+impl Links for Graph {
+    fn node_count(&self) -> usize {
+        self.upper.len()
+    }
+
+    #[inline]
+    fn links(&self, row: u32, layer: usize) -> &[u32] {
+        match layer.checked_sub(1) {
+            None => {
+                let links = self.base.row(row as usize);
+                &links[1..=links[0] as usize]
+            }
+            Some(above) => &self.upper[row as usize][above],
         }
     }
-    let missing = (most / 2).saturating_sub(chosen.len());
-    chosen.extend(others.into_iter().take(missing));
-    chosen
+
+    #[inline]
+    fn prefetch_links(&self, row: u32, layer: usize) {
+        if layer > 0 {
+            return prefetch((&raw const self.upper[row as usize]).cast());
+        }
+        let links = self.base.row(row as usize);
+        for at in [0, self.links_max, 2 * self.links_max] {
+            prefetch(links.as_ptr().wrapping_add(at).cast());
+        }
+    }
 }
 
-/// Makes one group of two.
-fn unite(groups: &mut [usize], a: usize, b: usize) {
-    let (from, to) = (groups[a], groups[b]);
-    if from != to {
-        groups.iter_mut().filter(|group| **group == from).for_each(|group| *group = to);
+impl LinksMut for Graph {
+    fn capacity(&self, layer: usize) -> usize {
+        if layer == 0 { 2 * self.links_max } else { self.links_max }
+    }
+
+    fn add_one_way(&mut self, from: u32, to: u32, layer: usize) {
+        match layer.checked_sub(1) {
+            None => {
+                let links = self.base.row_mut(from as usize);
+                links[0] += 1;
+                links[links[0] as usize] = to;
+            }
+            Some(above) => {
+                let links = &mut self.upper[from as usize][above];
+                let before = links.capacity();
+                links.push(to);
+                self.upper_bytes += (links.capacity() - before) * size_of::<u32>();
+            }
+        }
+    }
+
+    fn remove_one_way(&mut self, from: u32, to: u32, layer: usize) {
+        let at = self.links(from, layer).iter().position(|link| *link == to);
+        let at = at.expect("links go both ways");
+        match layer.checked_sub(1) {
+            None => {
+                let links = self.base.row_mut(from as usize);
+                let last = links[0] as usize;
+                links.copy_within(at + 2..=last, at + 1);
+                links[0] -= 1;
+            }
+            Some(above) => drop(self.upper[from as usize][above].remove(at)),
+        }
     }
 }

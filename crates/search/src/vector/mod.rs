@@ -8,13 +8,13 @@
 
 mod graph;
 mod number;
-mod rows;
 mod search;
 mod space;
 mod sums;
-mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use slotward_hnsw::Neighbour;
 
 pub(crate) use search::{Accepted, VectorSearch, Wanted};
 
@@ -25,29 +25,6 @@ use space::Vectors;
 
 /// In place of a document, for a row without one.
 const NONE: u32 = u32::MAX;
-
-/// A row and how far it is from what is looked for.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Near {
-    pub(crate) distance: f64,
-    pub(crate) row: u32,
-}
-
-impl Eq for Near {}
-
-impl Ord for Near {
-    fn cmp(&self, other: &Near) -> std::cmp::Ordering {
-        // Of rows equally far the newest comes first: it has room for links. If equal vectors went to the
-        // oldest, these would have no room soon, and later ones would lie apart.
-        self.distance.total_cmp(&other.distance).then(other.row.cmp(&self.row))
-    }
-}
-
-impl PartialOrd for Near {
-    fn partial_cmp(&self, other: &Near) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
 
 /// The vectors of documents, and what finds near ones.
 #[derive(Debug)]
@@ -205,10 +182,10 @@ impl VectorField {
 
     /// Takes a vector into the graph, unless too much has changed since its place was found. Says whether it did.
     pub(crate) fn link_at(&mut self, Placed { place, removals }: &Placed) -> bool {
-        let is_as_found = |near: &Near| {
-            self.docs[near.row as usize] != NONE
-                && !self.unlinked.contains(&near.row)
-                && self.vectors.between(place.row, near.row) == near.distance
+        let is_as_found = |near: &Neighbour| {
+            self.docs[near.node as usize] != NONE
+                && !self.unlinked.contains(&near.node)
+                && self.vectors.between(place.row, near.node) == near.distance
         };
         // A row that was removed may be gone, or have another vector.
         let holds = *removals == self.removals || place.nears().all(is_as_found);

@@ -3,9 +3,9 @@
 use std::collections::BinaryHeap;
 
 use roaring::RoaringBitmap;
+use slotward_hnsw::{Neighbour, Target};
 
-use super::graph::Target;
-use super::{NONE, Near, VectorField};
+use super::{NONE, VectorField};
 
 /// Vectors that the graph may look at for one search. Beyond, all are looked at in stretches instead.
 const GRAPH_LOOKS_MAX: usize = 50_000;
@@ -54,11 +54,11 @@ pub(crate) struct VectorSearch {
 
 /// A row that was found. Of those equally far the oldest comes first, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Kept(Near);
+struct Kept(Neighbour);
 
 impl Ord for Kept {
     fn cmp(&self, Kept(other): &Kept) -> std::cmp::Ordering {
-        self.0.distance.total_cmp(&other.distance).then(self.0.row.cmp(&other.row))
+        self.0.distance.total_cmp(&other.distance).then(self.0.node.cmp(&other.node))
     }
 }
 
@@ -102,9 +102,9 @@ impl VectorSearch {
                 return false;
             }
             if let Some(found) = self.ask_graph(field, target) {
-                let mut known: Vec<u32> = self.found.iter().map(|Kept(near)| near.row).collect();
+                let mut known: Vec<u32> = self.found.iter().map(|Kept(near)| near.node).collect();
                 known.sort_unstable();
-                let new = found.into_iter().filter(|near| known.binary_search(&near.row).is_err());
+                let new = found.into_iter().filter(|near| known.binary_search(&near.node).is_err());
                 new.for_each(|near| self.take(field, target, near));
                 return true;
             }
@@ -152,7 +152,7 @@ impl VectorSearch {
     /// What was found, nearest first, with distances. Documents that changed meanwhile may be among it.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |Kept(near)| (field.docs[near.row as usize], near.distance);
+        let doc = |Kept(near)| (field.docs[near.node as usize], near.distance);
         found.into_iter().map(doc).filter(|(doc, _)| self.accepted.has(*doc)).collect()
     }
 
@@ -174,7 +174,7 @@ impl VectorSearch {
     }
 
     /// What the graph finds, unless it would take too long.
-    fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Near>> {
+    fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Neighbour>> {
         let (hnsw, graph) = field.hnsw()?;
         let mut looks = GRAPH_LOOKS_MAX;
         // Each row of the graph has a document.
@@ -188,7 +188,7 @@ impl VectorSearch {
                     let is_all = found.len() < keep;
                     if !field.more.is_empty() {
                         let mut docs = RoaringBitmap::new();
-                        found.retain(|near| docs.insert(field.docs[near.row as usize]));
+                        found.retain(|near| docs.insert(field.docs[near.node as usize]));
                     }
                     if looks == 0 || is_all || found.len() >= count {
                         found.truncate(count);
@@ -217,23 +217,25 @@ impl VectorSearch {
 
     fn look(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
         if self.accepted.has(field.docs[row as usize]) {
-            self.take(field, target, Near { distance: target.distance(row), row });
+            self.take(field, target, Neighbour { distance: target.distance(row), node: row });
         }
     }
 
     /// Keeps a row, or the nearest of all that its document has.
     #[inline]
-    fn take(&mut self, field: &VectorField, target: &dyn Target, near: Near) {
-        let doc = field.docs[near.row as usize];
+    fn take(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
+        let doc = field.docs[near.node as usize];
         if !field.more.contains_key(&doc) {
             self.keep(near);
         } else if self.seen.insert(doc) {
-            let all = field.rows_of(doc).map(|row| Near { distance: target.distance(row), row });
-            self.keep(all.fold(near, Near::min));
+            let all = field
+                .rows_of(doc)
+                .map(|row| Neighbour { distance: target.distance(row), node: row });
+            self.keep(all.fold(near, Neighbour::min));
         }
     }
 
-    fn keep(&mut self, near: Near) {
+    fn keep(&mut self, near: Neighbour) {
         let near = Kept(near);
         match self.wanted {
             Wanted::Nearest { count, .. } => {

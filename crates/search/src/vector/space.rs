@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 use std::fmt::Debug;
 
+use slotward_hnsw::{Neighbour, Rows, Target};
 use slotward_types::prefetch;
 
-use super::Near;
-use super::graph::{Space, Target};
+use super::graph::Space;
 use super::number::{Brief, Half, Number};
-use super::rows::Rows;
 use crate::definition::{Metric, NumberType, VectorOptions};
 use crate::store::vec_bytes;
 
@@ -66,7 +65,7 @@ impl<N: Number> Typed<N> {
 
     #[inline]
     fn at(&self, row: u32) -> (&[N], f64) {
-        (self.rows.row(row), self.lengths.get(row as usize).copied().unwrap_or_default())
+        (self.rows.row(row as usize), self.lengths.get(row as usize).copied().unwrap_or_default())
     }
 }
 
@@ -98,16 +97,17 @@ impl<N: Number> Target for Sought<'_, N> {
         self.among.distance((&self.numbers, self.length), self.among.at(row))
     }
 
-    fn distances(&self, rows: &[u32], out: &mut Vec<Near>) {
+    fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
         const LINE_BYTES: usize = 64;
         const LINES: usize = 8;
         // The beginnings of all are asked for first, so that the processor waits for memory once.
         for row in rows {
-            let lines = self.among.rows.row(*row).iter().step_by(LINE_BYTES / size_of::<N>());
+            let lines =
+                self.among.rows.row(*row as usize).iter().step_by(LINE_BYTES / size_of::<N>());
             lines.take(LINES).for_each(|number| prefetch((&raw const *number).cast()));
         }
         out.clear();
-        out.extend(rows.iter().map(|&row| Near { distance: self.distance(row), row }));
+        out.extend(rows.iter().map(|&row| Neighbour { distance: self.distance(row), node: row }));
     }
 }
 
@@ -119,15 +119,15 @@ impl<N: Number> Vectors for Typed<N> {
             self.lengths[row as usize] = length(&numbers);
         }
         if row as usize == self.rows.len() {
-            self.rows.push(&numbers);
+            self.rows.push(numbers);
         } else {
-            self.rows.row_mut(row).copy_from_slice(&numbers);
+            self.rows.row_mut(row as usize).copy_from_slice(&numbers);
         }
     }
 
     fn is_at(&self, row: u32, vector: &[u8]) -> bool {
         let mut bytes = Vec::with_capacity(vector.len());
-        self.rows.row(row).iter().for_each(|number| number.write(&mut bytes));
+        self.rows.row(row as usize).iter().for_each(|number| number.write(&mut bytes));
         bytes == vector
     }
 

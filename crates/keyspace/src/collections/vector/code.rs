@@ -1,7 +1,8 @@
 //! Vectors as they are kept: of length one, and coded to take less.
 
+use slotward_hnsw::Rows;
+
 use super::distance::{bits_apart, dot, dot_codes};
-use super::rows::Rows;
 
 /// How the vectors of a set are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

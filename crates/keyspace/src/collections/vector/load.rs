@@ -1,5 +1,7 @@
 //! Vector sets from outside: nothing is believed before it was checked.
 
+use slotward_hnsw::LinksMut;
+
 use super::code::Row;
 use super::{LEVEL_MAX, Projection, VectorSet, VectorShape};
 use crate::hash::collection_seed;
@@ -59,7 +61,7 @@ impl VectorSetLoader {
 
     /// How many links an element may have in a layer.
     pub fn links_max(&self, layer: usize) -> usize {
-        self.set.room(layer)
+        self.set.capacity(layer)
     }
 
     /// How many layers an element may be in.
@@ -84,7 +86,7 @@ impl VectorSetLoader {
         let number = set.push(&element.name, attributes, element.norm, row, level);
         self.ids.push((element.id, number));
         for (layer, links) in element.layers.iter().enumerate() {
-            if links.len() > set.room(layer) {
+            if links.len() > set.capacity(layer) {
                 return Err(InvalidVectors);
             }
             self.counts.push(links.len() as u32);

@@ -13,7 +13,6 @@ mod distance;
 mod graph;
 mod load;
 mod projection;
-mod rows;
 #[cfg(test)]
 mod tests;
 
@@ -22,14 +21,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use slotward_hnsw::Rows;
+
 pub use code::Quantization;
 pub use load::{InvalidVectors, StoredVector, VectorSetLoader};
 pub use projection::Projection;
 
 use crate::table::mix;
 use code::{Row, Vectors};
-use graph::Near;
-use rows::Rows;
 
 /// Most dimensions of a vector. Sums of products of codes stay within 32 bits.
 pub const DIM_MAX: usize = 1 << 16;
@@ -319,7 +318,7 @@ impl VectorSet {
             }
         };
         found.truncate(count);
-        found.into_iter().map(|Near { distance, node }| (node, distance)).collect()
+        found.into_iter().map(|near| (near.node, near.distance as f32)).collect()
     }
 
     // --- changing

@@ -1,5 +1,7 @@
 //! The graph against a look at everything, and what must hold after any change.
 
+use slotward_hnsw::LinksMut;
+
 use super::*;
 use proptest::prelude::*;
 
@@ -65,7 +67,7 @@ fn check(set: &VectorSet) {
         node_bytes += set.node(node).heap_bytes();
         for layer in 0..=set.level(node) {
             let links = set.links(node, layer);
-            assert!(links.len() <= set.room(layer));
+            assert!(links.len() <= set.capacity(layer));
             for (index, other) in links.iter().enumerate() {
                 assert_ne!(*other, node);
                 assert!(!links[..index].contains(other), "linked once");

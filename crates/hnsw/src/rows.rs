@@ -4,7 +4,8 @@
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Rows by number. A removed row's number goes to the last one, so there are no holes.
-pub(super) struct Rows<T> {
+#[derive(Debug)]
+pub struct Rows<T> {
     pieces: Vec<Vec<T>>,
     width: usize,
     /// A piece has two to this power rows.
@@ -24,19 +25,24 @@ impl<T: Clone> Clone for Rows<T> {
 
 impl<T> Rows<T> {
     /// No rows, each of `width` elements.
-    pub(super) fn new(width: usize) -> Rows<T> {
+    pub fn new(width: usize) -> Rows<T> {
         assert!(width > 0, "a row has elements");
         let rows = (PIECE_BYTES / (width * size_of::<T>())).max(1);
         Rows { pieces: Vec::new(), width, shift: rows.ilog2(), len: 0, bytes: 0 }
     }
 
     /// How many rows there are.
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 
+    /// Whether there are no rows.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     /// What the rows have allocated.
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         self.bytes + self.pieces.capacity() * size_of::<Vec<T>>()
     }
 
@@ -52,20 +58,20 @@ impl<T> Rows<T> {
 
     /// The row of this number.
     #[inline]
-    pub(super) fn row(&self, row: usize) -> &[T] {
+    pub fn row(&self, row: usize) -> &[T] {
         let (piece, at) = self.place(row);
         &self.pieces[piece][at..at + self.width]
     }
 
     /// The row of this number, to change it.
     #[inline]
-    pub(super) fn row_mut(&mut self, row: usize) -> &mut [T] {
+    pub fn row_mut(&mut self, row: usize) -> &mut [T] {
         let (piece, at) = self.place(row);
         &mut self.pieces[piece][at..at + self.width]
     }
 
     /// Adds a row of these elements.
-    pub(super) fn push(&mut self, row: impl IntoIterator<Item = T>) {
+    pub fn push(&mut self, row: impl IntoIterator<Item = T>) {
         let (index, at) = self.place(self.len);
         let full = self.width << self.shift;
         if index == self.pieces.len() {
@@ -86,7 +92,7 @@ impl<T> Rows<T> {
     }
 
     /// Removes a row; the last one gets its number.
-    pub(super) fn swap_remove(&mut self, row: usize) {
+    pub fn swap_remove(&mut self, row: usize) {
         let last = self.len - 1;
         let ((piece, at), (last_piece, last_at)) = (self.place(row), self.place(last));
         if piece == last_piece {
@@ -117,6 +123,18 @@ impl<T> Rows<T> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn rows_keep_their_content() {
+        let mut rows = Rows::new(3);
+        for n in 0..100_000u32 {
+            assert_eq!(rows.len(), n as usize);
+            rows.push([n, n + 1, n + 2]);
+        }
+        rows.row_mut(99_000)[1] = 7;
+        assert_eq!((rows.row(99_000), rows.row(5)), (&[99_000, 7, 99_002][..], &[5, 6, 7][..]));
+        assert!(rows.heap_bytes() < 100_000 * 12 * 5 / 4 + (1 << 19));
+    }
 
     proptest! {
         #[test]

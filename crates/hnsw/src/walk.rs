@@ -1,0 +1,203 @@
+//! Best-first search through the layers of a graph.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use crate::{Links, Neighbour, Target};
+
+/// A search in progress. It computes each node's distance once for all layers.
+pub struct Walk<'w, G, T: ?Sized> {
+    graph: &'w G,
+    target: &'w T,
+    visited: Visited,
+    /// The nodes visited in higher layers. Each layer starts from the best of them.
+    known: Vec<Neighbour>,
+    /// Buffers for the unvisited neighbours of one node, and their distances.
+    batch: Vec<u32>,
+    distances: Vec<Neighbour>,
+    /// How many more distances may be computed.
+    pub distance_budget: usize,
+    /// How many more nodes may become candidates, and so be passed to the filter.
+    pub candidate_budget: usize,
+}
+
+impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
+    /// Starts at `entry`, with unlimited budgets.
+    pub fn new(graph: &'w G, target: &'w T, entry: u32) -> Self {
+        let mut walk = Walk {
+            graph,
+            target,
+            visited: Visited(vec![0; graph.node_count().div_ceil(64)]),
+            known: Vec::with_capacity(256),
+            batch: Vec::with_capacity(64),
+            distances: Vec::with_capacity(64),
+            distance_budget: usize::MAX,
+            candidate_budget: usize::MAX,
+        };
+        walk.restart(&[Neighbour { distance: target.distance(entry), node: entry }]);
+        walk
+    }
+
+    /// Forgets the nodes of the higher layers, so that the next layer starts from `starts` alone.
+    pub fn restart(&mut self, starts: &[Neighbour]) {
+        for near in self.known.drain(..) {
+            self.visited.0[near.node as usize / 64] = 0;
+        }
+        self.known.extend(starts.iter().rev().filter(|near| self.visited.insert(near.node)));
+    }
+
+    /// Returns the `keep` nearest accepted nodes of a layer, nearest first. Search layers top down.
+    pub fn search_layer(
+        &mut self,
+        layer: usize,
+        keep: usize,
+        mut accept: impl FnMut(u32) -> bool,
+    ) -> Vec<Neighbour> {
+        let mut candidates = Candidates::new(keep);
+        // The latest are the nearest, so they tighten the bound soonest.
+        for near in self.known.iter().rev() {
+            if candidates.offer(*near, &mut accept) {
+                self.graph.prefetch_links(near.node, layer);
+            }
+        }
+        'walk: while let Some(from) = candidates.next().filter(|_| self.distance_budget > 0) {
+            self.visited.add_new(self.graph.links(from, layer), &mut self.batch);
+            self.distance_budget = self.distance_budget.saturating_sub(self.batch.len());
+            self.target.distances(&self.batch, &mut self.distances);
+            if layer > 0 {
+                self.known.extend_from_slice(&self.distances);
+            }
+            for near in &self.distances {
+                if self.candidate_budget == 0 {
+                    break 'walk;
+                }
+                if candidates.offer(*near, &mut accept) {
+                    self.candidate_budget -= 1;
+                    self.graph.prefetch_links(near.node, layer);
+                }
+            }
+        }
+        candidates.into_nearest()
+    }
+}
+
+/// The best rows so far, and those whose links are still to be followed.
+struct Candidates {
+    keep: usize,
+    best: BinaryHeap<Rank>,
+    open: BinaryHeap<Reverse<Rank>>,
+    /// What lies beyond is of no use.
+    bound: Rank,
+}
+
+impl Candidates {
+    fn new(keep: usize) -> Candidates {
+        let room = keep.min(1024);
+        let (best, open) = (BinaryHeap::with_capacity(room), BinaryHeap::with_capacity(4 * room));
+        Candidates { keep: keep.max(1), best, open, bound: Rank(u128::MAX) }
+    }
+
+    /// Says whether its links may be followed. A row that is not accepted may still lead to some that are.
+    #[inline(always)]
+    fn offer(&mut self, near: Neighbour, accept: &mut impl FnMut(u32) -> bool) -> bool {
+        let rank = Rank::from(near);
+        if rank > self.bound {
+            return false;
+        }
+        self.open.push(Reverse(rank));
+        if !accept(near.node) {
+            return true;
+        }
+        if self.best.len() < self.keep {
+            self.best.push(rank);
+        } else {
+            *self.best.peek_mut().expect("some are kept") = rank;
+        }
+        if self.best.len() == self.keep {
+            self.bound = *self.best.peek().expect("some are kept");
+        }
+        true
+    }
+
+    /// The nearest row whose links were not followed, if they can lead to a better one.
+    #[inline]
+    fn next(&mut self) -> Option<u32> {
+        let Reverse(rank) = self.open.pop()?;
+        (rank <= self.bound).then(|| Neighbour::from(rank).node)
+    }
+
+    fn into_nearest(self) -> Vec<Neighbour> {
+        let mut best = self.best.into_vec();
+        best.sort_unstable();
+        best.into_iter().map(Neighbour::from).collect()
+    }
+}
+
+/// A [`Near`] as one number with the same order, which is compared without a branch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank(u128);
+
+const SIGN: u64 = 1 << 63;
+
+impl From<Neighbour> for Rank {
+    #[inline]
+    fn from(near: Neighbour) -> Rank {
+        let bits = near.distance.to_bits();
+        let ordered = if bits & SIGN == 0 { bits | SIGN } else { !bits };
+        Rank(u128::from(ordered) << 64 | u128::from(!near.node))
+    }
+}
+
+impl From<Rank> for Neighbour {
+    #[inline]
+    fn from(Rank(rank): Rank) -> Neighbour {
+        let ordered = (rank >> 64) as u64;
+        let bits = if ordered & SIGN == 0 { !ordered } else { ordered & !SIGN };
+        Neighbour { distance: f64::from_bits(bits), node: !(rank as u32) }
+    }
+}
+
+/// Which rows a search has seen.
+struct Visited(Vec<u64>);
+
+impl Visited {
+    /// Marks a row; false if it was.
+    #[inline]
+    fn insert(&mut self, node: u32) -> bool {
+        let (word, bit) = (&mut self.0[node as usize / 64], 1 << (node % 64));
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
+
+    /// Marks these rows. Replaces `new` by those that were not.
+    #[inline]
+    fn add_new(&mut self, nodes: &[u32], new: &mut Vec<u32>) {
+        // Without a branch: nobody can guess which are new.
+        new.resize(nodes.len(), 0);
+        let mut count = 0;
+        for &node in nodes {
+            new[count] = node;
+            count += usize::from(self.insert(node));
+        }
+        new.truncate(count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranks_are_ordered_as_what_they_stand_for() {
+        let distances = [f64::NEG_INFINITY, -2.5, -0.0, 0.0, 1e-300, 7.0, f64::INFINITY, f64::NAN];
+        let nodes = |distance| [0, 1, u32::MAX].map(|node| Neighbour { distance, node });
+        let nears = distances.map(nodes).concat();
+        for a in &nears {
+            assert!(Neighbour::from(Rank::from(*a)).cmp(a).is_eq(), "{a:?}");
+            for b in &nears {
+                assert_eq!(Rank::from(*a).cmp(&Rank::from(*b)), a.cmp(b), "{a:?} {b:?}");
+            }
+        }
+    }
+}
