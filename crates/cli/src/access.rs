@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use parking_lot::Mutex;
+use slotward_resp::info::{field, subfield};
+use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::Slot;
 
 use crate::client::{Client, ClientError, TlsOptions, any_bytes};
-use crate::cluster::nodes::{self, NodeLine};
 
 /// How long one answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -102,11 +103,6 @@ impl Topology {
     pub(crate) fn owners(&self) -> impl Iterator<Item = (&[(u16, u16)], &str)> {
         self.shards.iter().map(|shard| (&shard.slots[..], &shard.master[..]))
     }
-}
-
-/// The value of a field of `INFO`.
-pub(crate) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
 /// Reads a file that holds only a secret.
@@ -355,7 +351,7 @@ impl Access {
 
 /// `CLUSTER NODES` of the node at this address: one that has met nobody does not know it.
 fn told_by(address: &str, text: &str) -> Vec<NodeLine> {
-    let mut lines = nodes::parse(text);
+    let mut lines = cluster_nodes::parse(text);
     for line in lines.iter_mut().filter(|line| line.address.starts_with(':')) {
         line.address = address.to_owned();
     }
@@ -401,9 +397,9 @@ fn of_group(asked: &str, info: &str) -> anyhow::Result<Topology> {
     }
     let replicas =
         (0..).map_while(|index| field(info, &format!("slave{index}"))).filter_map(|text| {
-            let value = |name: &str| text.split(',').find_map(|pair| pair.strip_prefix(name));
-            let address = format!("{}:{}", value("ip=")?, value("port=")?);
-            (value("state=") == Some("online") && value("port=") != Some("0")).then_some(address)
+            let value = |name| subfield(text, name);
+            let address = format!("{}:{}", value("ip")?, value("port")?);
+            (value("state") == Some("online") && value("port") != Some("0")).then_some(address)
         });
     let shard = Shard { slots, master: asked.to_owned(), replicas: replicas.collect() };
     Ok(Topology { is_cluster: false, shards: vec![shard] })

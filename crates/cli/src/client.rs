@@ -10,6 +10,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use slotward_config::{bytes_of, text_of};
 use slotward_resp::{ReplyDecoder, Value, encode_command};
 use slotward_tls::Tool;
+use slotward_types::host_port;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -114,7 +115,7 @@ pub(crate) fn reach(address: &str, patience: Duration) -> std::io::Result<TcpStr
 
 /// Makes of a connection to this address what the options of the command ask for.
 pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host_port::host(address);
     Ok(match SECURITY.get() {
         Some(tool) => Box::new(tool.secure(host, stream)?),
         None => Box::new(stream),
@@ -127,7 +128,7 @@ pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
         || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
     let stream = reach(address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
-    SECURITY.get().cloned().or_else(anonymous)?.served_expiry(address.rsplit_once(':')?.0, stream)
+    SECURITY.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
 }
 
 /// A connection to a node or a sentinel.

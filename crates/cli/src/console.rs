@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use slotward_console::{Console, Credentials};
+use slotward_types::host_port;
 
 use crate::access::{Access, HEADING};
 use crate::client::any_bytes;
@@ -86,7 +87,7 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
             let user = access.identity().0.unwrap_or("default");
             say(&format!("Whoever has this address is logged in as {user}:\n{place}{entrance}"))?;
         }
-        let host = options.listen.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
+        let host = host_port::host(&options.listen).to_owned();
         let names = [vec![host], options.host_names.clone()].concat();
         console.serve(listener, names).await;
         Ok(())

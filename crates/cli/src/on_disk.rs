@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use slotward_resp::Value;
+use slotward_resp::info::field;
 
-use crate::access::{Access, Shard, field};
+use crate::access::{Access, Shard};
 use crate::client::{Client, ClientError};
 use crate::stop;
 

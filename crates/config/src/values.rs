@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use slotward_types::GRPC_PORT_OFFSET;
+use slotward_types::host_port;
 
 use crate::Kind;
 use crate::field::{BadValue, Field, parse_memory, single};
@@ -236,8 +237,8 @@ impl SentinelAddress {
             Some((address, grpc)) => (address, Some(grpc)),
             None => (text, None),
         };
-        let (host, port) = address.rsplit_once(':').ok_or_else(|| bad("the port is missing"))?;
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+        let (host, port) = host_port::split(address).ok_or_else(|| bad("the port is missing"))?;
+        let host = host_port::unbracket(host);
         if host.is_empty() {
             return Err(bad("the host is missing"));
         }

@@ -1,9 +1,11 @@
 //! Which nodes there are, and who has which slots: as sentinels tell it, or as the nodes do that have none.
 
 use serde_json::{Value as Json, json};
+use slotward_resp::info::subfield;
+use slotward_topology::cluster_nodes;
 use slotward_types::Slot;
 
-use crate::info::{Info, part};
+use crate::info::Info;
 use crate::link::Address;
 
 /// What nodes are to each other.
@@ -155,14 +157,15 @@ impl Cluster {
 
     /// Reads `CLUSTER NODES` of the node at this address, which may not know it itself.
     pub(crate) fn of_nodes(lines: &str, asked: &Address) -> Cluster {
-        let lines: Vec<Line<'_>> = lines.lines().filter_map(Line::parse).collect();
+        let mut lines = cluster_nodes::parse(lines);
+        lines.retain(|line| !line.is("noaddr") && !line.is("handshake"));
         let mut shards: Vec<Shard> = lines
             .iter()
             .filter(|line| line.is("master") && !line.slots.is_empty())
             .map(|line| Shard {
-                id: line.id.to_owned(),
+                id: line.id.clone(),
                 epoch: Some(line.epoch),
-                master: line.id.to_owned(),
+                master: line.id.clone(),
                 slots: line.slots.clone(),
                 serving: !line.is("fail"),
                 takeovers: Json::Null,
@@ -170,10 +173,14 @@ impl Cluster {
             .collect();
         shards.sort_by_key(|shard| shard.slots[0]);
         let nodes = lines.iter().map(|line| {
-            let owner = if line.is("master") { line.id } else { line.master };
+            let owner = if line.is("master") {
+                &line.id
+            } else {
+                line.master.as_deref().unwrap_or_default()
+            };
             Node {
-                id: line.id.to_owned(),
-                address: line.address.clone().unwrap_or_else(|| asked.clone()),
+                id: line.id.clone(),
+                address: Address::parse(&line.address).unwrap_or_else(|| asked.clone()),
                 shard: shards.iter().any(|shard| shard.id == owner).then(|| owner.to_owned()),
                 is_master: line.is("master"),
                 is_online: !line.is("fail") && !line.is("fail?"),
@@ -189,8 +196,8 @@ impl Cluster {
         let id = asked.to_string();
         let replicas = (0..).map_while(|index| info.get(&format!("slave{index}")));
         let replicas = replicas.filter_map(|line| {
-            let port = part(line, "port")?.parse().ok().filter(|port| *port != 0)?;
-            let address = Address { host: part(line, "ip")?.to_owned(), port };
+            let port = subfield(line, "port")?.parse().ok().filter(|port| *port != 0)?;
+            let address = Address { host: subfield(line, "ip")?.to_owned(), port };
             Some(Node { shard: Some(id.clone()), ..Node::new(address.to_string(), address) })
         });
         let master = Node {
@@ -254,47 +261,6 @@ impl Node {
             in_sync: told["promotable"].as_bool(),
             ..Node::new(text(&told["id"])?, address)
         })
-    }
-}
-
-/// A line of `CLUSTER NODES`.
-struct Line<'l> {
-    id: &'l str,
-    /// None if the node does not know its own.
-    address: Option<Address>,
-    flags: &'l str,
-    master: &'l str,
-    epoch: u64,
-    slots: Vec<(u16, u16)>,
-}
-
-impl Line<'_> {
-    fn parse(line: &str) -> Option<Line<'_>> {
-        let mut words = line.split(' ');
-        let (id, place, flags, master) =
-            (words.next()?, words.next()?, words.next()?, words.next()?);
-        let epoch = words.nth(2)?.parse().ok()?;
-        // `host:port@bus,name`; then comes whether there is a link.
-        let place = place.split([',', '@']).next()?;
-        // Slots in brackets are on their way.
-        let slots = words.skip(1).filter(|word| !word.starts_with('['));
-        let range = |word: &str| {
-            let (first, last) = word.split_once('-').unwrap_or((word, word));
-            Some((first.parse().ok()?, last.parse().ok()?))
-        };
-        let line = Line {
-            id,
-            address: Address::parse(place),
-            flags,
-            master,
-            epoch,
-            slots: slots.filter_map(range).collect(),
-        };
-        (!line.is("noaddr") && !line.is("handshake")).then_some(line)
-    }
-
-    fn is(&self, flag: &str) -> bool {
-        self.flags.split(',').any(|known| known == flag)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Host names are checked before (`slotward_http`), so a foreign page cannot pretend to be ours.
 
 use slotward_http::{Method, Request};
+use slotward_types::host_port;
 
 use crate::fault::Fault;
 
@@ -48,9 +49,7 @@ pub(crate) fn is_secured(request: &Request) -> bool {
 /// The name of the cookie. Browsers give cookies of one port to the others of a host, so each port has its own.
 pub(crate) fn cookie_name(request: &Request) -> String {
     let host = request.header("host").unwrap_or_default();
-    let port = host
-        .rsplit_once(':')
-        .map(|(_, port)| port)
+    let port = host_port::port(host)
         .filter(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()));
     format!("slotward-{}", port.unwrap_or("session"))
 }

@@ -1,5 +1,7 @@
 //! What `INFO` says.
 
+use slotward_resp::info::{field, fields, subfield};
+
 /// The text of `INFO`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Info(pub(crate) String);
@@ -7,7 +9,7 @@ pub(crate) struct Info(pub(crate) String);
 impl Info {
     /// The value of a field.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.fields().find_map(|(known, value)| (known == name).then_some(value))
+        field(&self.0, name)
     }
 
     /// A field that is a number.
@@ -17,7 +19,7 @@ impl Info {
 
     /// All fields with their values.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.lines().filter_map(|line| line.trim_end().split_once(':'))
+        fields(&self.0)
     }
 
     /// Keys in all databases.
@@ -25,13 +27,8 @@ impl Info {
         let databases = self.fields().filter(|(name, _)| {
             name.strip_prefix("db").is_some_and(|number| number.parse::<u32>().is_ok())
         });
-        databases.filter_map(|(_, value)| part(value, "keys")?.parse::<u64>().ok()).sum()
+        databases.filter_map(|(_, value)| subfield(value, "keys")?.parse::<u64>().ok()).sum()
     }
-}
-
-/// A part of a value such as `keys=3,expires=0`.
-pub(crate) fn part<'v>(value: &'v str, name: &str) -> Option<&'v str> {
-    value.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 #[cfg(test)]

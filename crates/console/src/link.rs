@@ -9,6 +9,7 @@ use slotward_client::RespClient;
 use slotward_http::Credentials;
 use slotward_resp::Value;
 use slotward_tls::{Tls, Tool, Wire};
+use slotward_types::host_port;
 use tokio::time::timeout;
 
 use crate::fault::Fault;
@@ -46,9 +47,7 @@ pub(crate) struct Address {
 impl Address {
     /// Reads `HOST:PORT`.
     pub(crate) fn parse(text: &str) -> Option<Address> {
-        let (host, port) = text.rsplit_once(':')?;
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Some(Address { host, port: port.parse().ok()? }).filter(|it| !it.host.is_empty())
+        host_port::parse(text).map(|(host, port)| Address { host: host.to_owned(), port })
     }
 }
 

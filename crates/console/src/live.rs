@@ -6,12 +6,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json, json};
 use slotward_resp::Value;
+use slotward_resp::info::subfield;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::Node;
 use crate::fault::Fault;
-use crate::info::{Info, part};
+use crate::info::Info;
 use crate::visitor::Visitor;
 
 /// How often nodes are asked.
@@ -172,7 +173,7 @@ impl Sample {
     fn costs(&self) -> BTreeMap<&str, Cost> {
         let stats = self.info.fields();
         let stats = stats.filter_map(|(name, value)| Some((name.strip_prefix("cmdstat_")?, value)));
-        let number = |value, name| part(value, name)?.parse().ok();
+        let number = |value, name| subfield(value, name)?.parse().ok();
         let cost =
             |value| Some(Cost { calls: number(value, "calls")?, usec: number(value, "usec")? });
         stats.filter_map(|(name, value)| Some((name, cost(value)?))).collect()

@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::{HeaderMap, Method, Uri};
 use percent_encoding::percent_decode_str;
+use slotward_types::host_port;
 use tokio::time::timeout;
 
 use crate::response::{Response, Status};
@@ -144,10 +145,7 @@ fn pairs(query: &str) -> Vec<(String, String)> {
 
 /// `host`, `host:port`, `[v6]:port`: the host, without brackets.
 fn without_port(host: &str) -> &str {
-    match host.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').map_or(rest, |(host, _)| host),
-        None => host.rsplit_once(':').map_or(host, |(host, _)| host),
-    }
+    host_port::unbracket(host_port::host(host))
 }
 
 /// What stands behind `Basic`.

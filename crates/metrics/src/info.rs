@@ -15,8 +15,7 @@ pub(crate) struct Info<'t> {
 
 impl<'t> Info<'t> {
     pub(crate) fn new(text: &'t str) -> Info<'t> {
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
-        Info { fields: lines.filter_map(|line| line.split_once(':')).collect() }
+        Info { fields: slotward_resp::info::fields(text).collect() }
     }
 
     /// A field, if the server has it.
@@ -51,9 +50,4 @@ pub(crate) fn number(value: &str) -> Option<f64> {
         "err" | "fail" => Some(0.0),
         value => value.parse().ok().filter(|number: &f64| number.is_finite()),
     }
-}
-
-/// One of the parts of a value like `keys=1,expires=0`.
-pub(crate) fn part<'t>(value: &'t str, name: &str) -> Option<&'t str> {
-    value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }

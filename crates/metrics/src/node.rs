@@ -1,7 +1,9 @@
 //! The metrics of a server, from its `INFO`.
 
+use slotward_resp::info::subfield;
+
 use crate::fields::FIELDS;
-use crate::info::{Info, number, part};
+use crate::info::{Info, number};
 use crate::labelled as metrics;
 use crate::text::Exposition;
 
@@ -83,8 +85,8 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
         if index.parse::<u32>().is_err() {
             continue;
         }
-        let [ip, port, state] = ["ip", "port", "state"].map(|p| part(replica, p).unwrap_or(""));
-        let number = |name| part(replica, name).and_then(number);
+        let [ip, port, state] = ["ip", "port", "state"].map(|p| subfield(replica, p).unwrap_or(""));
+        let number = |name| subfield(replica, name).and_then(number);
         if let Some(offset) = number("offset") {
             out.add(&metrics::CONNECTED_SLAVE_OFFSET, &[ip, port, state], offset);
             if let Some(end) = end {
@@ -110,7 +112,7 @@ fn databases(info: &Info<'_>, out: &mut Exposition) {
             (&metrics::DB_AVG_TTL, "avg_ttl", 1e3),
             (&metrics::DB_KEYS_WITH_ENDING_FIELDS, "subexpiry", 1.0),
         ] {
-            if let Some(value) = part(counts, field).and_then(number) {
+            if let Some(value) = subfield(counts, field).and_then(number) {
                 out.add(metric, &[&name], value / divisor);
             }
         }
@@ -125,7 +127,7 @@ fn databases(info: &Info<'_>, out: &mut Exposition) {
 
 fn commands(info: &Info<'_>, out: &mut Exposition) {
     for (command, counts) in info.beginning("cmdstat_") {
-        let number = |name| part(counts, name).and_then(number).unwrap_or(0.0);
+        let number = |name| subfield(counts, name).and_then(number).unwrap_or(0.0);
         let (calls, micros) = (number("calls"), number("usec"));
         out.add(&metrics::COMMANDS, &[command], calls);
         out.add(&metrics::COMMANDS_DURATION, &[command], micros / 1e6);
@@ -144,7 +146,7 @@ fn commands(info: &Info<'_>, out: &mut Exposition) {
         out.add_distribution(metric, command, &percentiles, (micros, calls));
     }
     for (event, last) in info.beginning("latency_spike_") {
-        let number = |name| part(last, name).and_then(number).unwrap_or(0.0);
+        let number = |name| subfield(last, name).and_then(number).unwrap_or(0.0);
         out.add(&metrics::LATENCY_SPIKE_LAST, &[event], number("at"));
         out.add(&metrics::LATENCY_SPIKE_DURATION, &[event], number("ms") / 1e3);
     }
@@ -174,7 +176,7 @@ fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
 
 fn errors(info: &Info<'_>, out: &mut Exposition) {
     for (error, count) in info.beginning("errorstat_") {
-        let count = part(count, "count").and_then(number).unwrap_or(0.0);
+        let count = subfield(count, "count").and_then(number).unwrap_or(0.0);
         out.add(&metrics::ERRORS, &[error], count);
     }
     // Sentinels do not count any.

@@ -1,5 +1,7 @@
 //! What `INFO` says about a server's place in its group.
 
+use slotward_resp::info;
+
 use crate::Address;
 
 /// What a server says it is.
@@ -62,8 +64,7 @@ impl Report {
         };
         let mut role = None;
         let (mut host, mut port) = ("", 0);
-        for line in text.lines() {
-            let Some((name, value)) = line.trim_end().split_once(':') else { continue };
+        for (name, value) in info::fields(text) {
             match name {
                 "run_id" => value.clone_into(&mut report.run_id),
                 "role" => {
@@ -104,9 +105,7 @@ fn replica(name: &str, fields: &str) -> Option<Address> {
     if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let field = |name: &str| {
-        fields.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
-    };
+    let field = |name| info::subfield(fields, name);
     let port = field("port")?.parse().ok().filter(|port| *port > 0)?;
     Some(Address::new(field("ip").filter(|host| !host.is_empty())?, port))
 }

@@ -9,6 +9,7 @@
 
 mod args;
 mod command;
+pub mod info;
 mod number;
 mod reply;
 mod reply_decoder;

@@ -12,6 +12,7 @@ use slotward_proto::control::AuthAnnouncement;
 use slotward_tls::Reloader;
 use slotward_topology::{CommonKind, Topology};
 use slotward_types::NodeId;
+use slotward_types::host_port;
 
 use crate::config::SentinelConfig;
 use crate::raft::{Group, Status};
@@ -155,8 +156,7 @@ impl Authenticator {
         let state = self.state();
         let named =
             self.config.peers.iter().chain(&self.config.seeds).map(|peer| peer.host.as_str());
-        let sentinels =
-            status.members.values().filter_map(|member| Some(member.grpc.rsplit_once(':')?.0));
+        let sentinels = status.members.values().map(|member| host_port::host(&member.grpc));
         let nodes = state.topology.nodes.values().map(|node| node.host.as_str());
         named.chain(sentinels).chain(nodes).map(str::to_owned).collect()
     }

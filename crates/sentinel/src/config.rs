@@ -12,6 +12,7 @@ use slotward_auth::{Connector, Keyring};
 use slotward_config::Settings;
 use slotward_tls::Tls;
 use slotward_topology::{InvalidTiming, Timing};
+use slotward_types::host_port;
 use slotward_types::{GRPC_PORT_OFFSET, Millis};
 
 /// Where a sentinel is reached: `host:port` or `host:port@grpcport`.
@@ -63,7 +64,7 @@ impl FromStr for SentinelAddress {
             Some((address, grpc)) => (address, Some(grpc)),
             None => (text, None),
         };
-        let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+        let (host, port) = host_port::split(address).ok_or_else(invalid)?;
         let port: u16 = port.parse().map_err(|_| invalid())?;
         let grpc_port = match grpc {
             Some(grpc) => grpc.parse().map_err(|_| invalid())?,
@@ -349,7 +350,7 @@ impl SentinelConfig {
         // The last one is an address for documentation: whatever way leads out of this machine.
         let mut targets = monitors.chain(seeds).chain([("192.0.2.1", 9)]);
         let found = targets.find_map(|(host, port)| {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
+            let host = host_port::unbracket(host);
             let target = (host, port).to_socket_addrs().ok()?.next()?;
             let any = if target.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
             // Nothing is sent: the kernel only chooses the source.

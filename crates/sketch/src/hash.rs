@@ -1,7 +1,8 @@
 //! MurmurHash 2, by which Redis finds places in its sketches.
 
 /// 64 bits (the variant called 64A).
-pub(crate) fn murmur64(bytes: &[u8], seed: u64) -> u64 {
+#[inline]
+pub fn murmur64(bytes: &[u8], seed: u64) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SHIFT: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(FACTOR);

@@ -8,11 +8,13 @@
 //!
 //! **Invariant:** a map is replaced by one of a newer version or not at all.
 
+pub mod cluster_nodes;
 mod features;
 mod lineage;
 mod moves;
 mod patch;
 mod ranges;
+pub mod rebalance;
 mod redirect;
 mod render;
 mod slot_map;
@@ -24,7 +26,7 @@ pub use features::Features;
 pub use lineage::GENERATION_STEP;
 pub use moves::{Arrival, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
 pub use patch::TopologyPatch;
-pub use ranges::{InvalidRange, SlotRanges};
+pub use ranges::{InvalidRange, SlotRanges, to_ranges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};
 pub use render::{BusLink, BusTraffic, Seen, info, links, nodes, replicas, shards, slots};
 pub use slot_map::SlotMap;

@@ -199,6 +199,18 @@ impl fmt::Display for SlotRanges {
     }
 }
 
+/// Ascending numbers as ranges.
+pub fn to_ranges(numbers: impl Iterator<Item = u16>) -> Vec<(u16, u16)> {
+    let mut found = Vec::<(u16, u16)>::new();
+    for number in numbers {
+        match found.last_mut() {
+            Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
+            _ => found.push((number, number)),
+        }
+    }
+    found
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,9 @@
 //!
 //! **Invariant:** a value that exists is in range; two numbers that can be confused are two types.
 
+pub mod geo;
 mod glob;
+pub mod host_port;
 mod id;
 mod mistakes;
 mod parts;

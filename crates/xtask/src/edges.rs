@@ -44,7 +44,7 @@ pub(crate) const CRATES: &[Crate] = &[
     pure("topology", &["types", "resp"]),
     pure("failover", &["types", "topology"]),
     pure("redis-sentinel", &["types", "resp"]),
-    pure("metrics", &[]),
+    pure("metrics", &["resp"]),
     shell("proto", &["types", "topology", "failover"]),
     pure("sim", &["types", "resp", "topology", "failover", "replication", "proto"]),
     shell("slab", &[]),
@@ -52,9 +52,9 @@ pub(crate) const CRATES: &[Crate] = &[
     shell("system", &["persistence"]),
     shell("tls", &["config"]),
     shell("auth", &["system", "tls"]),
-    shell("http", &["system", "tls"]),
+    shell("http", &["types", "system", "tls"]),
     shell("client", &["resp", "tls"]),
-    shell("console", &["types", "resp", "config", "system", "tls", "http", "client"]),
+    shell("console", &["topology", "types", "resp", "config", "system", "tls", "http", "client"]),
     shell(
         "server",
         &[

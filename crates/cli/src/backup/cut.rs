@@ -8,13 +8,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use slotward_resp::info::field;
 use slotward_resp::{Value, encode_command};
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplId, ReplOffset};
 
 use super::link::LinkError;
 use super::ownership::Claim;
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::client::{Client, ClientError};
 
 /// For how long writes may be held back. They go on by themselves then, whatever becomes of us, and if

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 use slotward_replication::Unit;
 use slotward_topology::SlotRanges;
+use slotward_topology::cluster_nodes;
 
 /// A shard's slots from an offset of its log on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,16 +34,13 @@ impl Claim {
 
     /// Reads a node's own line of `CLUSTER NODES`.
     pub(super) fn of_nodes(text: &str) -> Option<Claim> {
-        let line = text
-            .lines()
-            .find(|line| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself")))?;
+        let line = cluster_nodes::parse(text).into_iter().find(|line| line.is("myself"))?;
         let mut claim = Claim::default();
-        for word in line.split_whitespace().skip(8) {
-            match word.strip_prefix('[').map(|open| open.split_once("-<-")) {
-                None => claim.owned.extend(&ranges(word)?),
-                Some(Some((slot, _))) => claim.importing.extend(&ranges(slot)?),
-                Some(None) => {}
-            }
+        for (first, last) in line.slots {
+            claim.owned.insert_range(first, last).ok()?;
+        }
+        for slot in line.importing {
+            claim.importing.insert_range(slot, slot).ok()?;
         }
         Some(claim)
     }

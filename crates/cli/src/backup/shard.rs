@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_replication::{Framing, Granted};
+use slotward_resp::info::field;
 
 use super::archive::{Archive, FileSeal, FileWriter};
 use super::cut::Point;
@@ -17,7 +18,7 @@ use super::link::{LinkError, NodeStream};
 use super::manifest::{ShardCopy, shard_file};
 use super::ownership::Claim;
 use super::trial::Trial;
-use crate::access::{Access, Shard, field};
+use crate::access::{Access, Shard};
 
 /// The moment comes soon after the last shard has begun. What arrives until then waits in memory, up to
 /// this; more waits at the node.

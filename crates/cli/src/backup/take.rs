@@ -12,6 +12,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use jiff::Timestamp;
+use slotward_resp::info::field;
 
 use super::archive::Archive;
 use super::cut::cut;
@@ -25,7 +26,7 @@ use super::shard::{Copier, Order, Report};
 use super::state::{self, State};
 use super::store::{self, StoreOptions};
 use super::{removal, report, warn};
-use crate::access::{Access, Topology, field};
+use crate::access::{Access, Topology};
 use crate::client::ClientError;
 use crate::stop;
 

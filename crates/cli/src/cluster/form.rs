@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
+use slotward_topology::cluster_nodes::{self, NodeLine};
+use slotward_topology::to_ranges;
 use slotward_types::Slot;
+use slotward_types::host_port;
 
-use super::nodes::{self, NodeLine};
 use super::placement;
 use super::process::{Instance, wait_until};
 use super::progress::Progress;
@@ -50,10 +52,8 @@ impl FromStr for Place {
 
     fn from_str(text: &str) -> Result<Place, String> {
         let bad = || format!("'{text}' is no address of a node (host:port)");
-        let (host, port) = text.rsplit_once(':').ok_or_else(bad)?;
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-        match port.parse() {
-            Ok(port @ 1..) if !host.is_empty() => Ok(Place { host: host.to_owned(), port }),
+        match host_port::parse(text) {
+            Some((host, port @ 1..)) => Ok(Place { host: host.to_owned(), port }),
             _ => Err(bad()),
         }
     }
@@ -207,7 +207,7 @@ impl Forming<'_> {
             .flat_map(|(first, last)| first..=last)
             .collect();
         let of = |index| share(index, self.masters).filter(|slot| !taken.contains(slot));
-        let all = (0..self.masters).map(|index| (index, ranges(of(index))));
+        let all = (0..self.masters).map(|index| (index, to_ranges(of(index))));
         Ok(all.filter(|(_, ranges)| !ranges.is_empty()).collect())
     }
 
@@ -346,7 +346,7 @@ impl Forming<'_> {
     /// The topology as this node shows it.
     fn view(&self, node: &Place) -> anyhow::Result<Vec<NodeLine>> {
         let mut client = self.access.connect(&node.address())?;
-        Ok(nodes::parse(&client.text(&["CLUSTER", "NODES"])?))
+        Ok(cluster_nodes::parse(&client.text(&["CLUSTER", "NODES"])?))
     }
 
     fn id(&self, node: &Place) -> anyhow::Result<String> {
@@ -411,25 +411,13 @@ pub(crate) fn share(index: usize, masters: usize) -> impl Iterator<Item = u16> {
     bound(index)..bound(index + 1)
 }
 
-/// Ascending numbers as ranges.
-pub(crate) fn ranges(numbers: impl Iterator<Item = u16>) -> Ranges {
-    let mut found = Ranges::new();
-    for number in numbers {
-        match found.last_mut() {
-            Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
-            _ => found.push((number, number)),
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn slots_are_lost_with_the_last_folder_that_had_their_keys() {
-        let lines = nodes::parse(
+        let lines = cluster_nodes::parse(
             "old-1 h:1@1 master,fail - 0 0 1 disconnected 0-8191\nold-2 h:2@1 slave,fail old-1 0 0 1 disconnected\n\
              b h:3@1 master - 0 0 2 connected 8192-16383\nnew-1 h:1@1 master - 0 0 0 connected\n",
         );
@@ -453,8 +441,8 @@ mod tests {
 
     #[test]
     fn numbers_become_ranges() {
-        assert_eq!(ranges([1, 2, 3, 7, 9, 10].into_iter()), [(1, 3), (7, 7), (9, 10)]);
-        assert_eq!(ranges([].into_iter()), []);
+        assert_eq!(to_ranges([1, 2, 3, 7, 9, 10].into_iter()), [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!(to_ranges([].into_iter()), []);
     }
 
     #[test]

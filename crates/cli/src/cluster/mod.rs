@@ -4,7 +4,6 @@ mod change;
 mod doctor;
 pub(crate) mod form;
 mod history;
-pub(crate) mod nodes;
 mod password;
 mod placement;
 pub(crate) mod process;

@@ -13,10 +13,11 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use sha2::{Digest, Sha256};
 use slotward_resp::Value;
+use slotward_resp::info::field;
 
 use super::progress::Progress;
 use super::status::{Report, SentinelOptions};
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::client::{Client, ClientError, any_bytes};
 use crate::stop;
 

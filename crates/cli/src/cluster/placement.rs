@@ -1,9 +1,10 @@
 //! Which masters replicas get: those that have the fewest, in other zones and on other hosts.
 
 use anyhow::ensure;
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes::NodeLine;
+use slotward_types::host_port;
 
-use super::nodes::NodeLine;
-use crate::access::field;
 use crate::client::{Client, ClientError};
 
 /// The zone of a node (its setting `zone`); without an answer it stands in none.
@@ -27,7 +28,7 @@ pub(super) fn masters_for<'l>(
     let masters: Vec<&NodeLine> = lines.iter().filter(may_have).collect();
     ensure!(newcomers.is_empty() || !masters.is_empty(), "no master has slots");
     let stand = |line: &NodeLine| {
-        let host = line.address.rsplit_once(':').map_or("", |(host, _)| host);
+        let host = host_port::host(&line.address);
         // Who is down would keep us waiting for an answer.
         let zone = if line.is("fail") { String::new() } else { zone(line) };
         Stand { zone, host: host.to_owned() }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use slotward_types::host_port;
 
 use super::undo::{Step, Undo};
 use crate::access::Access;
@@ -160,14 +161,12 @@ impl Local {
     fn find(address: &str, access: &Access) -> anyhow::Result<Local> {
         let mut client = access.connect_for(address, Duration::from_secs(2))?;
         let info = client.text(&["INFO", "server"])?;
-        let field = |name: &str| {
-            info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-        };
+        let field = |name| slotward_resp::info::field(&info, name);
         let pid: u32 = field("process_id").context("no process_id in INFO")?.parse()?;
         let at = PathBuf::from(format!("/proc/{pid}"));
         let arguments = split_zero(&fs::read(at.join("cmdline"))?);
         // A process of this number may be another machine's in truth: ours knows its port or file.
-        let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+        let port = host_port::port(address).unwrap_or("");
         let names_port = arguments.iter().any(|word| word.as_bytes() == port.as_bytes());
         let file = field("config_file").unwrap_or_default();
         ensure!(names_port || !file.is_empty(), "process {pid} does not serve at this address");

@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 use slotward_resp::Value;
-
-use crate::access::field;
+use slotward_resp::info::{field, fields, subfield};
 
 /// What a node has told.
 #[derive(Debug, Clone)]
@@ -91,14 +90,10 @@ impl Sample {
         let [info, stats, histograms, slow] = replies;
         let mut commands: BTreeMap<String, Command> = BTreeMap::new();
         let stats = stats.as_ref().and_then(Value::as_str).unwrap_or_default();
-        for line in stats.lines().filter_map(|line| line.strip_prefix("cmdstat_")) {
-            let Some((name, fields)) = line.split_once(':') else { continue };
+        for (name, value) in fields(stats) {
+            let Some(name) = name.strip_prefix("cmdstat_") else { continue };
             let command = commands.entry(name.to_owned()).or_default();
-            let number = |wanted: &str| {
-                let mut pairs =
-                    fields.trim_end().split(',').filter_map(|pair| pair.split_once('='));
-                pairs.find(|(name, _)| *name == wanted)?.1.parse().ok()
-            };
+            let number = |name| subfield(value, name)?.parse().ok();
             command.calls = number("calls").unwrap_or(0);
             command.usec = number("usec").unwrap_or(0);
         }
@@ -133,9 +128,9 @@ impl Sample {
         let end = self.whole("master_repl_offset").unwrap_or(0);
         let lines = (0..).map_while(|index| field(&self.info, &format!("slave{index}")));
         let replica = |line: &str| {
-            let value = |name: &str| line.split(',').find_map(|pair| pair.strip_prefix(name));
-            let offset: u64 = value("offset=")?.parse().ok()?;
-            Some((format!("{}:{}", value("ip=")?, value("port=")?), end.saturating_sub(offset)))
+            let value = |name| subfield(line, name);
+            let offset: u64 = value("offset")?.parse().ok()?;
+            Some((format!("{}:{}", value("ip")?, value("port")?), end.saturating_sub(offset)))
         };
         lines.filter_map(replica).collect()
     }

@@ -6,16 +6,14 @@
 
 use std::f64::consts::PI;
 
-/// Metres; the sphere that Redis calculates with.
-const EARTH_RADIUS: f64 = 6_372_797.560_856;
+use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, gather, spread};
+
 /// Half the circumference as the Mercator projection has it, in metres.
 const MERCATOR_MAX: f64 = 20_037_726.37;
-/// The finest grid: 2^26 by 2^26 cells.
-const STEPS_MAX: u32 = 26;
 
 const LONGITUDES: Span = Span { min: -180.0, max: 180.0 };
 /// As far as the Mercator projection goes (EPSG:900913).
-const LATITUDES: Span = Span { min: -85.051_128_78, max: 85.051_128_78 };
+const LATITUDES: Span = Span { min: -LATITUDE_MAX, max: LATITUDE_MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Span {
@@ -56,7 +54,7 @@ impl Place {
 
     /// The score that stands for the place.
     pub(super) fn score(self) -> u64 {
-        Cell::of(self, STEPS_MAX).bits()
+        Cell::of(self, BITS).bits()
     }
 
     /// The place that a score stands for: the middle of its cell.
@@ -74,8 +72,8 @@ impl Place {
     /// to pole; the last character would have less than one bit and is always 0.
     pub(super) fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let longitude = LONGITUDES.part_of(self.longitude, STEPS_MAX);
-        let latitude = Span { min: -90.0, max: 90.0 }.part_of(self.latitude, STEPS_MAX);
+        let longitude = LONGITUDES.part_of(self.longitude, BITS);
+        let latitude = Span { min: -90.0, max: 90.0 }.part_of(self.latitude, BITS);
         let bits = interleave(longitude, latitude);
         std::array::from_fn(|index| match index {
             10 => ALPHABET[0],
@@ -84,6 +82,8 @@ impl Place {
     }
 
     /// Metres to another place, on the sphere.
+    ///
+    /// Rounds in the same order as Redis, so it does not use [`slotward_types::geo::distance`].
     pub(super) fn distance(self, other: Place) -> f64 {
         let half_longitude = ((radians(other.longitude) - radians(self.longitude)) / 2.0).sin();
         if half_longitude == 0.0 {
@@ -114,14 +114,6 @@ fn interleave(longitude: u64, latitude: u64) -> u64 {
     spread(latitude) | spread(longitude) << 1
 }
 
-fn spread(number: u64) -> u64 {
-    (0..32).fold(0, |bits, at| bits | (number >> at & 1) << (2 * at))
-}
-
-fn gather(bits: u64) -> u64 {
-    (0..32).fold(0, |number, at| number | (bits >> (2 * at) & 1) << at)
-}
-
 /// A cell of a grid of 2^steps by 2^steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cell {
@@ -140,7 +132,7 @@ impl Cell {
     }
 
     fn of_bits(bits: u64) -> Cell {
-        Cell { longitude: gather(bits >> 1), latitude: gather(bits), steps: STEPS_MAX }
+        Cell { longitude: gather(bits >> 1), latitude: gather(bits), steps: BITS }
     }
 
     fn bits(self) -> u64 {
@@ -168,7 +160,7 @@ impl Cell {
 
     /// The scores of the places in the cell: from the first on, below the second.
     pub(super) fn scores(self) -> (f64, f64) {
-        let shift = 2 * (STEPS_MAX - self.steps);
+        let shift = 2 * (BITS - self.steps);
         ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
     }
 }
@@ -253,7 +245,7 @@ impl Area {
         let mut steps = steps_for(self.reach(), self.middle.latitude);
         let mut cell = Cell::of(self.middle, steps);
         // One step is enough for circles and rectangles; polygons may reach further on one side.
-        let retries = if self.shape.is_polygon() { STEPS_MAX } else { 1 };
+        let retries = if self.shape.is_polygon() { BITS } else { 1 };
         for _ in 0..retries {
             if steps == 1 || covers(cell, bounds) {
                 break;
@@ -329,7 +321,7 @@ fn is_inside(corners: &[Place], place: Place) -> bool {
 /// How fine the grid may be so that a cell and its neighbours hold all within `reach` metres.
 fn steps_for(mut reach: f64, latitude: f64) -> u32 {
     if reach == 0.0 {
-        return STEPS_MAX;
+        return BITS;
     }
     let mut steps = 1;
     while reach < MERCATOR_MAX {
@@ -339,7 +331,7 @@ fn steps_for(mut reach: f64, latitude: f64) -> u32 {
     // Some slack in general, more towards the poles.
     steps -= 2;
     steps -= i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
-    steps.clamp(1, STEPS_MAX as i32) as u32
+    steps.clamp(1, BITS as i32) as u32
 }
 
 /// Whether the cell and its neighbours reach as far as the bounds on all four sides.

@@ -18,6 +18,8 @@
 
 use std::ops::Range;
 
+use slotward_sketch::murmur64;
+
 use super::dense;
 
 /// Registers of a sketch: 2^14.
@@ -81,30 +83,10 @@ pub(super) fn forget_estimate(bytes: &mut [u8]) {
 
 /// The register that an element belongs to, and the value it wants there.
 pub(super) fn place_of(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element, 0xadc8_3b19);
+    let hash = murmur64(element, 0xadc8_3b19);
     let index = hash as usize % REGISTERS;
     let rest = hash >> REGISTERS.trailing_zeros() | 1 << HASH_BITS;
     (index, rest.trailing_zeros() as u8 + 1)
-}
-
-/// The public-domain MurmurHash2 in its 64-bit variant A, on little-endian words.
-fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
-    const M: u64 = 0xc6a4_a793_5bd1_e995;
-    const R: u32 = 47;
-    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
-    let (words, tail) = bytes.as_chunks::<8>();
-    for word in words {
-        let mut k = u64::from_le_bytes(*word).wrapping_mul(M);
-        k ^= k >> R;
-        hash = (hash ^ k.wrapping_mul(M)).wrapping_mul(M);
-    }
-    if !tail.is_empty() {
-        let last = tail.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
-        hash = (hash ^ last).wrapping_mul(M);
-    }
-    hash ^= hash >> R;
-    hash = hash.wrapping_mul(M);
-    hash ^ hash >> R
 }
 
 // --- dense registers

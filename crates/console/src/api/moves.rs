@@ -4,21 +4,14 @@
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
+use slotward_topology::rebalance::{self, Owner, Transfer};
+use slotward_topology::to_ranges;
 use slotward_types::Slot;
 
 use super::Asked;
 use crate::cluster::{Cluster, Mode, Shard};
 use crate::fault::{Fault, answer};
 use crate::visitor::Visitor;
-
-/// Slots that go from one shard to another.
-#[derive(Debug, PartialEq, Eq)]
-struct Step {
-    from: String,
-    to: String,
-    /// Ascending.
-    slots: Vec<u16>,
-}
 
 /// Begins a change, or says what it would do.
 pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
@@ -48,7 +41,7 @@ pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
                 format!("{count} slots go to other shards, with their keys. Clients go on working.")
             }
         };
-        let steps: Vec<String> = steps.iter().map(Step::text).collect();
+        let steps: Vec<String> = steps.iter().map(describe).collect();
         return Ok(answer(&json!({"what": what, "steps": steps})));
     }
     for step in &steps {
@@ -59,12 +52,10 @@ pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&json!({"reply": reply})))
 }
 
-impl Step {
-    fn text(&self) -> String {
-        let count = self.slots.len();
-        let plural = if count == 1 { "slot" } else { "slots" };
-        format!("{} gives {count} {plural} to {}", self.from, self.to)
-    }
+fn describe(step: &Transfer) -> String {
+    let count = step.slots.len();
+    let plural = if count == 1 { "slot" } else { "slots" };
+    format!("{} gives {count} {plural} to {}", step.from, step.to)
 }
 
 /// Has a replica take over from its master.
@@ -100,14 +91,14 @@ async fn take_over(
     Ok(answer(&json!({"reply": format!("{} is taking over.", node.address)})))
 }
 
-async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Step) -> Result<(), Fault> {
+async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Transfer) -> Result<(), Fault> {
     let master = |id: &str| {
         let shard = cluster.shards.iter().find(|shard| shard.id == id);
         let node = shard.and_then(|shard| cluster.node(&shard.master));
         node.ok_or_else(|| Fault::Absent(format!("shard {id} has no master")))
     };
     let (from, to) = (master(&step.from)?, master(&step.to)?);
-    let ranges = ranges(&step.slots);
+    let ranges = to_ranges(step.slots.iter().copied());
     let numbers = ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]);
     let numbers: Vec<String> = numbers.collect();
     let numbers = || numbers.iter().map(String::as_str);
@@ -122,18 +113,6 @@ async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Step) -> Result<
     let words: Vec<&str> =
         ["CLUSTER", "MIGRATION", "IMPORT"].into_iter().chain(numbers()).collect();
     visitor.ask(to, &words).await.map(drop)
-}
-
-/// Slots as ranges.
-fn ranges(slots: &[u16]) -> Vec<(u16, u16)> {
-    let mut ranges: Vec<(u16, u16)> = Vec::new();
-    for slot in slots {
-        match ranges.last_mut() {
-            Some((_, last)) if *last + 1 == *slot => *last = *slot,
-            _ => ranges.push((*slot, *slot)),
-        }
-    }
-    ranges
 }
 
 /// Reads `0-99,200`.
@@ -157,12 +136,12 @@ fn numbers(shard: &Shard) -> impl DoubleEndedIterator<Item = u16> {
 }
 
 /// These slots go to one shard, whoever has them.
-fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Step>, Fault> {
+fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, Fault> {
     if !shards.iter().any(|shard| shard.id == to) {
         return Err(Fault::Absent(format!("there is no shard {to}")));
     }
     let givers = shards.iter().filter(|shard| shard.id != to);
-    let steps = givers.map(|shard| Step {
+    let steps = givers.map(|shard| Transfer {
         from: shard.id.clone(),
         to: to.to_owned(),
         slots: numbers(shard).filter(|slot| slots.binary_search(slot).is_ok()).collect(),
@@ -171,35 +150,17 @@ fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Step>, Fault>
 }
 
 /// Every shard gets the same number of slots, and as few as possible move.
-fn balance(shards: &[Shard]) -> Vec<Step> {
-    let mut sizes: Vec<(&Shard, Vec<u16>)> =
-        shards.iter().map(|shard| (shard, numbers(shard).collect())).collect();
-    let all: usize = sizes.iter().map(|(_, slots)| slots.len()).sum();
-    // Those that have most keep one more, where it does not come out even.
-    sizes.sort_by_key(|(_, slots)| std::cmp::Reverse(slots.len()));
-    let (each, more) = (all / sizes.len().max(1), all % sizes.len().max(1));
-    let share = |index: usize| each + usize::from(index < more);
-    let mut steps = Vec::new();
-    let (mut taker, mut has) = (sizes.len(), 0);
-    for giver in 0..sizes.len() {
-        while sizes[giver].1.len() > share(giver) {
-            // The poorest first.
-            while taker == sizes.len() || has >= share(taker) {
-                taker -= 1;
-                has = sizes[taker].1.len();
-            }
-            let count = (sizes[giver].1.len() - share(giver)).min(share(taker) - has);
-            let at = sizes[giver].1.len() - count;
-            let slots = sizes[giver].1.split_off(at);
-            has += count;
-            steps.push(Step {
-                from: sizes[giver].0.id.clone(),
-                to: sizes[taker].0.id.clone(),
-                slots,
-            });
-        }
-    }
-    steps
+fn balance(shards: &[Shard]) -> Vec<Transfer> {
+    let owner = |shard: &Shard| Owner {
+        address: shard.id.clone(),
+        weight: 1.0,
+        slots: numbers(shard).collect(),
+        gives: true,
+        takes: true,
+    };
+    let mut owners: Vec<Owner> = shards.iter().map(owner).collect();
+    // With equal weights it fails only if there are no shards.
+    rebalance::balance(&mut owners, &vec![1.0; Slot::COUNT.into()], 0.0).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -252,9 +213,9 @@ mod tests {
         let shards = shards(&[(0, 9), (10, 19), (20, 29)]);
         let wanted = slots(&json!("8-11, 25,9")).expect("slots");
         let steps = gather(&shards, &wanted, "s1").expect("steps");
-        let told: Vec<String> = steps.iter().map(Step::text).collect();
+        let told: Vec<String> = steps.iter().map(describe).collect();
         assert_eq!(told, ["s0 gives 2 slots to s1", "s2 gives 1 slot to s1"]);
-        assert_eq!(ranges(&wanted), [(8, 11), (25, 25)]);
+        assert_eq!(to_ranges(wanted.iter().copied()), [(8, 11), (25, 25)]);
         assert!(gather(&shards, &wanted, "s9").is_err());
         for wrong in [json!("5-4"), json!("16384"), json!(""), json!(null), json!("a")] {
             assert!(slots(&wrong).is_err(), "{wrong}");

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use slotward_types::geo::distance;
+
 use super::calendar;
 use crate::bytes::count;
 use crate::error::{SearchError, text as show};
-use crate::fields::distance;
 use crate::value::Value;
 
 /// The longest text that a function makes. Each step could double one otherwise.

@@ -1,16 +1,9 @@
 //! `GEO` fields.
 
+use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, distance, gather, spread};
+
 use super::{NumericField, Range};
 use crate::error::SearchError;
-
-/// Bits of a cell for each coordinate. Both together fit exactly into a double.
-const BITS: u32 = 26;
-
-/// Beyond these latitudes a map by Mercator ends, and with it what Redis can place.
-const LATITUDE_MAX: f64 = 85.051_128_78;
-
-/// Metres from the earth's middle to its surface, as Redis has it.
-const EARTH_RADIUS: f64 = 6_372_797.560_856;
 
 /// Ranges of cells with which a search begins. More fit a circle better and cost more to look up.
 const RANGES: usize = 24;
@@ -127,15 +120,6 @@ pub(crate) fn is_place((longitude, latitude): (f64, f64)) -> bool {
     (-180.0..=180.0).contains(&longitude) && (-LATITUDE_MAX..=LATITUDE_MAX).contains(&latitude)
 }
 
-/// Metres between two places.
-pub(crate) fn distance(from: (f64, f64), to: (f64, f64)) -> f64 {
-    let (from_latitude, to_latitude) = (from.1.to_radians(), to.1.to_radians());
-    let across = ((to.0 - from.0).to_radians() / 2.0).sin();
-    let along = ((to_latitude - from_latitude) / 2.0).sin();
-    let square = along * along + from_latitude.cos() * to_latitude.cos() * across * across;
-    2.0 * EARTH_RADIUS * square.sqrt().min(1.0).asin()
-}
-
 /// A part of the map: cells from one on, so many steps of halving both sides deep.
 #[derive(Debug, Clone, Copy)]
 struct Square {
@@ -224,31 +208,6 @@ fn cell_of((longitude, latitude): (f64, f64)) -> u64 {
 pub(crate) fn place_of(cell: u64) -> (f64, f64) {
     let [(west, east), (south, north)] = Square { first: cell, depth: BITS }.bounds();
     ((west + east) / 2.0, (south + north) / 2.0)
-}
-
-/// Puts a zero between the lower 32 bits.
-fn spread(bits: u64) -> u64 {
-    const STEPS: [(u32, u64); 5] = [
-        (16, 0x0000_ffff_0000_ffff),
-        (8, 0x00ff_00ff_00ff_00ff),
-        (4, 0x0f0f_0f0f_0f0f_0f0f),
-        (2, 0x3333_3333_3333_3333),
-        (1, 0x5555_5555_5555_5555),
-    ];
-    STEPS.iter().fold(bits, |bits, (shift, mask)| (bits | bits << shift) & mask)
-}
-
-/// Takes every second bit.
-fn gather(bits: u64) -> u64 {
-    const STEPS: [(u32, u64); 5] = [
-        (1, 0x3333_3333_3333_3333),
-        (2, 0x0f0f_0f0f_0f0f_0f0f),
-        (4, 0x00ff_00ff_00ff_00ff),
-        (8, 0x0000_ffff_0000_ffff),
-        (16, 0x0000_0000_ffff_ffff),
-    ];
-    let bits = bits & 0x5555_5555_5555_5555;
-    STEPS.iter().fold(bits, |bits, (shift, mask)| (bits | bits >> shift) & mask)
 }
 
 #[cfg(test)]

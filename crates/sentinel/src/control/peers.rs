@@ -11,6 +11,7 @@ use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::raft::HelloRequest;
 use slotward_proto::raft::raft_client::RaftClient;
 use slotward_topology::Topology;
+use slotward_types::host_port;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::transport::Channel;
@@ -131,7 +132,7 @@ impl Peers {
             return;
         }
         heard.down = down;
-        let (host, port) = member.resp.rsplit_once(':').unwrap_or((&member.resp, "0"));
+        let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
         let channel = if down { "+sdown" } else { "-sdown" };
         let (kind, text) = match down {
             true => (EventKind::Silent, format!("the sentinel {} is not heard", member.resp)),

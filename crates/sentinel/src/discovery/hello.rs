@@ -10,6 +10,7 @@
 use std::fmt;
 
 use slotward_types::NodeId;
+use slotward_types::host_port;
 
 use crate::raft::{GroupId, Member};
 
@@ -37,8 +38,8 @@ pub(crate) struct Hello {
 impl fmt::Display for Hello {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Member { id, resp, grpc } = &self.sentinel;
-        let (host, port) = resp.rsplit_once(':').unwrap_or((resp, "0"));
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let (host, port) = host_port::split(resp).unwrap_or((resp, "0"));
+        let host = host_port::unbracket(host);
         write!(f, "{host},{port},{id},{},{},", self.epoch, self.master)?;
         write!(f, "{},{},{},{grpc},", self.master_host, self.master_port, self.master_epoch)?;
         match self.group {

@@ -8,6 +8,7 @@ use serde_json::json;
 use slotward_http::{Credentials, Request, Response, Status};
 use slotward_tls::Tls;
 use slotward_topology::Node;
+use slotward_types::host_port;
 
 use super::Http;
 use super::metrics::entries;
@@ -113,9 +114,7 @@ fn parse(target: &str) -> Option<(&str, u16)> {
     let rest = target.split_once("://").map_or(target, |(_, rest)| rest);
     let place = rest.split(['/', '?']).next()?;
     let place = place.rsplit_once('@').map_or(place, |(_, place)| place);
-    let (host, port) = place.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((host, port.parse().ok()?)).filter(|(host, _)| !host.is_empty())
+    host_port::parse(place)
 }
 
 /// Everybody who may be asked: the nodes of the topology, and the servers of groups that are watched as Redis's

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use slotward_failover::{Entry, Rejected};
 use slotward_proto::{InvalidMessage, raft as wire};
 use slotward_types::NodeId;
+use slotward_types::host_port;
 
 pub(crate) use formation::GroupId;
 pub use group::GroupError;
@@ -54,7 +55,7 @@ pub(crate) struct Member {
 impl Member {
     /// Where it is reached, in the form that nodes read: `host:port@grpcport`.
     pub(crate) fn both_ports(&self) -> String {
-        let port = self.grpc.rsplit_once(':').map_or("0", |(_, port)| port);
+        let port = host_port::port(&self.grpc).unwrap_or("0");
         format!("{}@{port}", self.resp)
     }
 
@@ -98,7 +99,7 @@ impl TryFrom<wire::Sentinel> for Member {
 /// `host:port`.
 fn is_address(text: &str) -> bool {
     let host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte);
-    text.rsplit_once(':').is_some_and(|(host, port)| {
+    host_port::split(text).is_some_and(|(host, port)| {
         (1..=256).contains(&host.len())
             && host.bytes().all(host_byte)
             && port.parse::<u16>().is_ok_and(|port| port > 0)

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use slotward_topology::Viewpoint;
+use slotward_types::host_port;
 
 use crate::control::SentinelView;
 
@@ -13,7 +14,7 @@ pub(super) fn view(mut view: SentinelView, client: &Viewpoint) -> SentinelView {
     let Some(host) = &client.host else { return view };
     for member in view.group.members.values_mut() {
         for address in [&mut member.resp, &mut member.grpc] {
-            if let Some((_, port)) = address.rsplit_once(':') {
+            if let Some((_, port)) = host_port::split(address) {
                 *address = format!("{host}:{port}");
             }
         }
@@ -27,13 +28,14 @@ pub(super) fn event(view: &SentinelView, host: &str, message: &str) -> String {
     let sentinels = view.group.members.values().map(|member| member.resp.clone());
     let nodes = view.topology.nodes.values().map(|node| format!("{}:{}", node.host, node.port));
     let known: Vec<String> = nodes.chain(sentinels).collect();
-    let is_known =
-        |at: &str, port: &str| known.iter().any(|known| known.rsplit_once(':') == Some((at, port)));
+    let is_known = |at: &str, port: &str| {
+        known.iter().any(|known| host_port::split(known) == Some((at, port)))
+    };
     let words: Vec<&str> = message.split(' ').collect();
     let mut shown: Vec<Cow<'_, str>> = Vec::with_capacity(words.len());
     for (index, &word) in words.iter().enumerate() {
         let next = words.get(index + 1).copied().unwrap_or_default();
-        shown.push(match word.rsplit_once(':') {
+        shown.push(match host_port::split(word) {
             _ if is_known(word, next) => host.into(),
             Some((at, port)) if is_known(at, port) => format!("{host}:{port}").into(),
             _ => word.into(),

@@ -11,6 +11,7 @@ use slotward_failover::{FailoverMode, FailoverRequest, LinkState, NodeRole, Node
 use slotward_redis_sentinel::{Fields, Quorum};
 use slotward_topology::{Node, Shard};
 use slotward_types::glob_match;
+use slotward_types::host_port;
 
 use super::commands::{Call, Handled, Then, section, text};
 use super::table::{ADMIN, CHANGE, Row, TABLE};
@@ -444,7 +445,7 @@ fn flags(kind: &str, status: Option<&NodeStatus>) -> String {
 
 fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
     let (silence, down) = view.silence.get(&id).copied().unwrap_or_default();
-    let (host, port) = member.resp.rsplit_once(':').unwrap_or((&member.resp, "0"));
+    let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
     let silence = silence.as_millis().to_string();
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let mut fields = vec![

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{CmdError, parse_integer};
+use slotward_types::host_port;
 
 use crate::execution::call::NodeCall;
 use crate::services::clients::{Client, LETTERS};
@@ -171,10 +172,7 @@ fn holds(what: &What, client: &Client, call: &NodeCall<'_>) -> bool {
         What::User(user) => *client.user() == **user,
         What::Address(address) => *client.address() == **address,
         What::Local(local) => *client.local() == **local,
-        What::Ip(ip) => client
-            .address()
-            .rsplit_once(':')
-            .is_some_and(|(known, _)| known.trim_start_matches('[').trim_end_matches(']') == *ip),
+        What::Ip(ip) => host_port::parse(client.address()).is_some_and(|(host, _)| host == *ip),
         What::Name(name) => client.names.lock().name == *name,
         What::LibName(name) => client.names.lock().lib_name == *name,
         What::LibVersion(version) => client.names.lock().lib_version == *version,

@@ -19,6 +19,7 @@ use slotward_replication::{
     push_ask_frame, push_stamp_frame,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
+use slotward_types::host_port;
 use slotward_types::{Millis, ReplOffset};
 use socket2::SockRef;
 use tokio::sync::{Notify, mpsc};
@@ -194,8 +195,8 @@ impl Replicas {
 
     fn enter(&self, detached: &DetachedConnection, peer: Peer, psync: bool) -> Arc<Replica> {
         let address = detached.client.address();
-        let ip = address.rsplit_once(':').map_or(address, |(ip, _port)| ip);
-        let ip = peer.ip.clone().unwrap_or_else(|| ip.trim_matches(['[', ']']).to_owned());
+        let ip = host_port::host(address);
+        let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
         let replica = Arc::new(Replica {
             client_id: detached.client.id,
             ip,

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use slotward_replication::{Granted, Resume, StreamParser, Unit};
+use slotward_resp::info::field;
 use slotward_types::slot_of;
 
 use super::{Piece, QUEUE_BYTES_MAX, Queue, histories};
-use crate::access::field;
 use crate::backup::STREAM_LIMITS;
 use crate::backup::archive::FileWriter;
 use crate::backup::cut::Point;

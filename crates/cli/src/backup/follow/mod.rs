@@ -13,6 +13,8 @@ mod uploader;
 
 use std::collections::VecDeque;
 
+use slotward_resp::info::field;
+
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -126,7 +128,5 @@ impl Queue {
 
 /// The replication ids whose history a node has, the current one first.
 fn histories(info: &str) -> impl Iterator<Item = &str> {
-    ["master_replid", "master_replid2"]
-        .into_iter()
-        .filter_map(|name| crate::access::field(info, name))
+    ["master_replid", "master_replid2"].into_iter().filter_map(|name| field(info, name))
 }

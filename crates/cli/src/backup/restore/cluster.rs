@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use slotward_rdb::{Dialect, dump_for};
 use slotward_resp::encode_command;
+use slotward_resp::info::field;
 use slotward_types::{Slot, slot_of};
 
 use super::{Dataset, Definitions, Options, Scratch};
-use crate::access::{Access, Topology, field};
+use crate::access::{Access, Topology};
 use crate::backup::state::{Kind, Words, strings};
 use crate::backup::{report, warn};
 use crate::client::{Client, ClientError};

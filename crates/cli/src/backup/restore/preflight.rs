@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, bail, ensure};
 use slotward_keyspace::ValueRef;
 use slotward_rdb::{Entry, dump_for};
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes;
 use slotward_types::slot_of;
 
 use super::cluster::{Cluster, Master, has_functions};
 use super::{Dataset, Definitions, Options};
-use crate::access::field;
 use crate::backup::state::{Words, strings};
 use crate::client::{Client, ClientError};
 
@@ -83,9 +84,9 @@ pub(super) fn check(
     for Master { client, address, .. } in
         cluster.masters.iter_mut().filter(|_| cluster.topology.is_cluster)
     {
-        let is_migrating = client.text(&["CLUSTER", "NODES"])?.contains("->-");
+        let nodes = cluster_nodes::parse(&client.text(&["CLUSTER", "NODES"])?);
         ensure!(
-            !is_migrating,
+            nodes.iter().all(|node| node.migrating.is_empty()),
             "{address} is migrating a slot: finish that first (redis-cli --cluster fix)"
         );
     }

@@ -8,14 +8,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes::{self, NodeLine};
+use slotward_topology::to_ranges;
 
-use super::super::form::{Place, ranges, serves};
-use super::super::nodes::{self, NodeLine};
+use super::super::form::{Place, serves};
 use super::super::process::wait_until;
 use super::super::progress::Progress;
 use super::plan::{Step, masters};
 use super::stall::{Stall, running_moves};
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::{on_disk, stop};
 
 /// Slots that move together: enough to be fast, few enough to see them go.
@@ -250,7 +252,7 @@ impl Conductor<'_> {
                 return Ok(());
             }
             let mut command = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].map(str::to_owned).to_vec();
-            for (first, last) in ranges(left.into_iter().filter(|slot| has(owner, *slot))) {
+            for (first, last) in to_ranges(left.into_iter().filter(|slot| has(owner, *slot))) {
                 command.extend([first.to_string(), last.to_string()]);
             }
             command.extend(["NODE".to_owned(), target.id]);
@@ -388,7 +390,7 @@ fn reset(access: &Access, node: &str) {
 /// The same for a node that may have joined another cluster meanwhile.
 pub(super) fn reset_if_alone(access: &Access, node: &str) {
     let told = access.connect(node).and_then(|mut node| node.text(&["CLUSTER", "NODES"]));
-    if told.is_ok_and(|text| nodes::parse(&text).len() == 1) {
+    if told.is_ok_and(|text| cluster_nodes::parse(&text).len() == 1) {
         reset(access, node);
     }
 }

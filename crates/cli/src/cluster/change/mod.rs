@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
+use slotward_topology::cluster_nodes::NodeLine;
+use slotward_topology::rebalance::Owner;
 use slotward_types::Slot;
 
 use super::form::Place;
-use super::nodes::NodeLine;
 use super::placement;
 use super::progress::Progress;
 use super::recover::guard::{self, LOST_FOLDER};
@@ -25,7 +26,7 @@ use super::say;
 use crate::access::{Access, Shard};
 use crate::stop;
 use conduct::Conductor;
-use plan::{Owner, Step, masters};
+use plan::{Step, masters};
 pub(crate) use settings::{Config, config};
 use weigh::Measure;
 

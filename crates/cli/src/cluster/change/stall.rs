@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use slotward_resp::Value;
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes::NodeLine;
 
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::client::ClientError;
-use crate::cluster::nodes::NodeLine;
 
 /// Between two probes of the nodes.
 const PROBE_EVERY: Duration = Duration::from_secs(1);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use slotward_resp::Value;
+use slotward_topology::cluster_nodes::NodeLine;
 use slotward_types::Slot;
 
-use super::super::nodes::NodeLine;
 use super::plan::masters;
 use crate::access::Access;
 use crate::client::{Client, ClientError};

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use slotward_resp::{Value, encode_command};
+use slotward_topology::cluster_nodes;
 
 use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
 use super::{ports, rules};
@@ -253,8 +254,8 @@ fn read_time(value: &Value) -> Option<i64> {
 }
 
 fn read_info(text: &str) -> std::collections::BTreeMap<String, String> {
-    let fields = text.lines().filter_map(|line| line.split_once(':'));
-    fields.map(|(name, value)| (name.to_owned(), value.trim_end().to_owned())).collect()
+    let fields = slotward_resp::info::fields(text);
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 fn read_slow(value: &Value) -> Option<Slow> {
@@ -294,9 +295,10 @@ fn read_hot_keys(value: &Value) -> Vec<(String, u64)> {
 
 /// Slots that a node's own line of `CLUSTER NODES` shows as open: `[5->-ID]`, `[5-<-ID]`.
 fn read_open_slots(text: &str) -> Vec<String> {
-    let open = text.split_whitespace().filter(|word| word.starts_with('[') && word.ends_with(']'));
-    let slot = |word: &str| word[1..].split('-').next().unwrap_or_default().to_owned();
-    open.map(slot).collect()
+    let open = cluster_nodes::parse(text)
+        .into_iter()
+        .flat_map(|line| [line.migrating, line.importing].concat());
+    open.map(|slot| slot.to_string()).collect()
 }
 
 /// A move of whole slots that leaves this node and goes on.

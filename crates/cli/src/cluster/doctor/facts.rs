@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use slotward_topology::cluster_nodes::NodeLine;
 use slotward_types::Slot;
+use slotward_types::host_port;
 
-use crate::cluster::nodes::NodeLine;
 use crate::cluster::status::Report;
 
 /// A cluster, or a master and its replicas.
@@ -116,7 +117,7 @@ impl Answer {
 impl Node {
     /// Its host.
     pub(super) fn host(&self) -> &str {
-        self.address.rsplit_once(':').map_or(&self.address, |(host, _)| host)
+        host_port::host(&self.address)
     }
 
     /// What it says, if it does.

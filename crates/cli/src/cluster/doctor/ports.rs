@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotward_types::host_port;
+
 use super::collect::for_all;
 use super::facts::{Facts, Node};
 use crate::client::{self, Client, ClientError};
@@ -64,7 +66,7 @@ fn tls_addresses(facts: &Facts, speaks_tls: bool) -> BTreeSet<String> {
     }
     for (node, answer) in facts.told() {
         let port = |name| answer.setting(name).filter(|port| *port != "0");
-        if let (Some(tls), Some((host, _))) = (port("tls-port"), node.address.rsplit_once(':')) {
+        if let (Some(tls), Some((host, _))) = (port("tls-port"), host_port::split(&node.address)) {
             addresses.extend(
                 port("http-port").into_iter().chain([tls]).map(|port| format!("{host}:{port}")),
             );

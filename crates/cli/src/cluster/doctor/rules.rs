@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use slotward_types::host_port;
 
 use super::facts::{Answer, Facts, Node};
 use crate::cluster::status::Report;
@@ -262,7 +263,7 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
         let what = format!("{count} sentinels: with the loss of one there are no more failovers");
         let advice = "Run three, each on a host of its own.";
         // On one machine, which is an experiment or has no choice, more of them would fail together.
-        let sentinel_hosts = members.iter().filter_map(|it| Some(it.address.rsplit_once(':')?.0));
+        let sentinel_hosts = members.iter().map(|it| host_port::host(&it.address));
         let hosts: BTreeSet<&str> =
             facts.nodes.iter().map(Node::host).chain(sentinel_hosts).collect();
         let level = if hosts.len() > 1 { Level::Warning } else { Level::Hint };

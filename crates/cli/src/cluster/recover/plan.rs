@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
+use slotward_topology::to_ranges;
 use slotward_types::Slot;
 
 use super::survey::{Node, Probe, Ranges, Shard, Status, Survey, Unreachable};
-use crate::cluster::form::ranges;
 
 /// What answers, by address.
 pub(super) type Probes = BTreeMap<String, Probe>;
@@ -277,7 +277,7 @@ pub(super) fn recreations(
     let mut owned = vec![false; usize::from(Slot::COUNT)];
     let all_slots = status.shards.iter().flat_map(|shard| numbers(&shard.slots));
     all_slots.for_each(|slot| owned[usize::from(slot)] = true);
-    let mut unowned = ranges((0..Slot::COUNT).filter(|slot| !owned[usize::from(*slot)]));
+    let mut unowned = to_ranges((0..Slot::COUNT).filter(|slot| !owned[usize::from(*slot)]));
     let slots_of = |shard: &&Shard| match shard.slots.is_empty() {
         true => std::mem::take(&mut unowned),
         false => shard.slots.clone(),
@@ -338,11 +338,11 @@ fn recreation(
 fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<Heir>, Ranges) {
     let (mut heirs, mut rest) = (Vec::new(), numbers(slots).collect::<Vec<_>>());
     for shard in status.shards.iter().filter(|shard| shard.serves()) {
-        let slots = ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
+        let slots = to_ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
         let master = shard.members.first().filter(|_| !slots.is_empty());
         heirs.extend(master.map(|master| Heir { node: master.into(), slots }));
     }
-    (heirs, ranges(rest.into_iter()))
+    (heirs, to_ranges(rest.into_iter()))
 }
 
 /// Equal parts for the masters that serve slots.
@@ -353,7 +353,7 @@ fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<Heir> {
     let parts = slots.chunks(slots.len().div_ceil(masters.len().max(1)).max(1));
     let heir = |(node, part): (&Node, &[u16])| Heir {
         node: node.into(),
-        slots: ranges(part.iter().copied()),
+        slots: to_ranges(part.iter().copied()),
     };
     masters.into_iter().zip(parts).map(heir).collect()
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_resp::Value;
+use slotward_resp::info::field;
+use slotward_topology::cluster_nodes;
+use slotward_types::host_port;
 
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::client::{Client, ClientError};
-use crate::cluster::nodes;
 
 /// A node that takes longer for a local command counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,7 +94,7 @@ impl Node {
 
     /// Where this command connects to it.
     pub(super) fn endpoint(&self, access: &Access) -> String {
-        match (self.tls_port, self.address.rsplit_once(':')) {
+        match (self.tls_port, host_port::split(&self.address)) {
             (Some(port @ 1..), Some((host, _))) if access.speaks_tls() => format!("{host}:{port}"),
             _ => self.address.clone(),
         }
@@ -325,7 +327,7 @@ fn probe(access: &Access, address: &str) -> Result<Probe, ClientError> {
         return Ok(Probe { loading, ..Probe::default() });
     }
     let has_keys = client.text(&["INFO", "keyspace"])?.contains("keys=");
-    let lines = nodes::parse(&client.text(&["CLUSTER", "NODES"])?);
+    let lines = cluster_nodes::parse(&client.text(&["CLUSTER", "NODES"])?);
     let me = lines.iter().find(|line| line.is("myself"));
     Ok(Probe {
         id: me.map(|me| me.id.clone()),

@@ -14,11 +14,12 @@ use comfy_table::{Table, presets};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use slotward_resp::info::field;
 
 use super::recover::note;
 use super::recover::survey::{self, Unreachable, call};
 use super::say;
-use crate::access::{Access, field};
+use crate::access::Access;
 use crate::client::Client;
 use replay::Format;
 use router::Router;

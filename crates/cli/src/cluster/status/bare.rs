@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use slotward_resp::info::field;
 
-use crate::access::{Access, field};
+use crate::access::Access;
 
 /// For one answer of a node.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,8 +8,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use slotward_resp::info::field;
+use slotward_types::host_port;
 
-use crate::access::{Access, field};
+use crate::access::Access;
 
 /// How many nodes are asked at once.
 const AT_ONCE: usize = 32;
@@ -85,7 +87,7 @@ pub(super) fn add(document: &mut Value, access: &Access, patience: Duration) {
     let mut nodes = Vec::new();
     let address = |node: &Value| {
         let told = node["address"].as_str().unwrap_or_default().to_owned();
-        let host = told.rsplit_once(':').map_or("", |(host, _)| host);
+        let host = host_port::host(&told);
         match node["tls_port"].as_u64() {
             Some(port @ 1..) if access.speaks_tls() => format!("{host}:{port}"),
             _ => told,

@@ -1,6 +1,7 @@
 //! The document that tells how a cluster is, as far as somebody here reads it.
 
 use serde::Deserialize;
+use slotward_types::host_port;
 
 use super::figures::Figures;
 
@@ -145,7 +146,7 @@ fn yes() -> bool {
 impl NodeReport {
     /// Where to connect to it, with or without TLS.
     pub(crate) fn endpoint(&self, tls: bool) -> String {
-        match (self.address.rsplit_once(':'), self.tls_port) {
+        match (host_port::split(&self.address), self.tls_port) {
             (Some((host, _)), Some(port @ 1..)) if tls => format!("{host}:{port}"),
             _ => self.address.clone(),
         }

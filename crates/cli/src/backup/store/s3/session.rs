@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle, signing};
+use slotward_types::host_port;
 use ureq::http::Response;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
@@ -128,7 +129,7 @@ impl Place {
         {
             let (scheme, rest) = place.split_once("://").unwrap_or((url.scheme(), place));
             let authority = rest.split(['/', '?']).next().unwrap_or_default();
-            let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+            let host = host_port::host(authority);
             let is_safe = scheme == "https" || scheme == url.scheme();
             if is_safe && endpoint.is_some() && Some(host) == url.host_str() {
                 let before =

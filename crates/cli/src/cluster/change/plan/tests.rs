@@ -99,7 +99,7 @@ proptest! {
 
 /// Three masters, and replicas of two of them.
 fn cluster() -> Vec<NodeLine> {
-    crate::cluster::nodes::parse(
+    slotward_topology::cluster_nodes::parse(
         "aa h:1@1 master - 0 0 1 connected 0-5460\n\
          bb h:2@1 master - 0 0 1 connected 5461-10922\n\
          cc h:3@1 master - 0 0 1 connected 10923-16383\n\

@@ -1,40 +1,45 @@
 //! What `CLUSTER NODES` says, read.
 
 /// One line of `CLUSTER NODES`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NodeLine {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeLine {
     /// The node's id.
-    pub(crate) id: String,
+    pub id: String,
     /// Where it serves: host and port.
-    pub(crate) address: String,
+    pub address: String,
     /// Its flags.
-    pub(crate) flags: Vec<String>,
+    pub flags: Vec<String>,
     /// The id of the master that it follows.
-    pub(crate) master: Option<String>,
+    pub master: Option<String>,
     /// The slots that it owns, as first and last.
-    pub(crate) slots: Vec<(u16, u16)>,
+    pub slots: Vec<(u16, u16)>,
+    /// The config epoch.
+    pub epoch: u64,
+    /// Slots in the state `MIGRATING`. Only the replying node's own line has them.
+    pub migrating: Vec<u16>,
+    /// Slots in the state `IMPORTING`, likewise.
+    pub importing: Vec<u16>,
 }
 
 impl NodeLine {
     /// A node that is not in the cluster yet: only its address is known.
-    pub(crate) fn stranger(address: &str) -> NodeLine {
-        let (id, flags, slots) = (String::new(), Vec::new(), Vec::new());
-        NodeLine { id, address: address.to_owned(), flags, master: None, slots }
+    pub fn stranger(address: &str) -> NodeLine {
+        NodeLine { address: address.to_owned(), ..NodeLine::default() }
     }
 
     /// Whether it has this flag.
-    pub(crate) fn is(&self, flag: &str) -> bool {
+    pub fn is(&self, flag: &str) -> bool {
         self.flags.iter().any(|known| known == flag)
     }
 
     /// Those that follow it.
-    pub(crate) fn replicas<'l>(&self, lines: &'l [NodeLine]) -> impl Iterator<Item = &'l NodeLine> {
+    pub fn replicas<'l>(&self, lines: &'l [NodeLine]) -> impl Iterator<Item = &'l NodeLine> {
         lines.iter().filter(|line| line.master.as_ref() == Some(&self.id))
     }
 }
 
 /// Reads the whole reply; lines in another form are passed over.
-pub(crate) fn parse(text: &str) -> Vec<NodeLine> {
+pub fn parse(text: &str) -> Vec<NodeLine> {
     text.lines().filter_map(parse_line).collect()
 }
 
@@ -44,9 +49,16 @@ fn parse_line(line: &str) -> Option<NodeLine> {
     let address = words.next()?.split(['@', ',']).next()?.to_owned();
     let flags = words.next()?.split(',').map(str::to_owned).collect();
     let master = words.next().filter(|&id| id != "-").map(str::to_owned);
-    // Ping, pong, epoch and link state stand before the slots.
-    let slots = words.skip(4).filter_map(parse_range).collect();
-    Some(NodeLine { id, address, flags, master, slots })
+    // Ping and pong times come before the epoch, and the link state after it.
+    let epoch = words.nth(2).and_then(|epoch| epoch.parse().ok()).unwrap_or_default();
+    let words = words.skip(1);
+    let open = |arrow: &str| {
+        let slot = |word: &str| word.strip_prefix('[')?.split_once(arrow)?.0.parse::<u16>().ok();
+        words.clone().filter_map(slot).collect()
+    };
+    let (migrating, importing) = (open("->-"), open("-<-"));
+    let slots = words.filter_map(parse_range).collect();
+    Some(NodeLine { id, address, flags, master, slots, epoch, migrating, importing })
 }
 
 fn parse_range(word: &str) -> Option<(u16, u16)> {
@@ -60,11 +72,15 @@ mod tests {
 
     #[test]
     fn lines_are_read() {
-        let text = "aa 127.0.0.1:7000@17000,host myself,master - 0 0 1 connected 0-5460 9000\n\
+        let text = "aa 127.0.0.1:7000@17000,host myself,master - 0 0 1 connected 0-5460 9000 [5->-bb] [7-<-bb]\n\
                     bb 127.0.0.1:7001@17001 slave aa 0 0 1 connected\n\
                     nonsense\n";
         let nodes = parse(text);
         assert_eq!(nodes.len(), 2);
+        assert_eq!(
+            (nodes[0].epoch, &nodes[0].migrating, &nodes[0].importing),
+            (1, &vec![5], &vec![7])
+        );
         assert_eq!(nodes[0].slots, [(0, 5460), (9000, 9000)]);
         assert_eq!(nodes[0].address, "127.0.0.1:7000");
         assert!(nodes[0].is("master") && nodes[0].is("myself"));

@@ -1,0 +1,200 @@
+//! Plans the slot moves that balance a cluster, for the command line and the console.
+
+use std::collections::BTreeMap;
+
+use crate::cluster_nodes::NodeLine;
+
+/// Slots that move between two owners.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// The source's [`Owner::address`].
+    pub from: String,
+    /// The target's.
+    pub to: String,
+    /// The slots, in ascending order.
+    pub slots: Vec<u16>,
+}
+
+/// Slots must move, but no owner can receive them.
+#[derive(Debug, thiserror::Error)]
+pub enum NoTarget {
+    /// Every owner has the weight 0.
+    #[error("no master would keep the slots: all weights are 0")]
+    ZeroWeights,
+    /// No owner with a weight may receive slots.
+    #[error("no master may take the slots")]
+    NoneAllowed,
+}
+
+/// A master when slots are shared out anew.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Owner {
+    /// Where it is.
+    pub address: String,
+    /// Its share beside the others'; who has none gives everything away.
+    pub weight: f64,
+    /// Its slots, ascending.
+    pub slots: Vec<u16>,
+    /// Whether it may lose slots.
+    pub gives: bool,
+    /// Whether it may get some.
+    pub takes: bool,
+}
+
+impl Owner {
+    /// A master that may give and take, with a share like the others'.
+    pub fn new(line: &NodeLine) -> Owner {
+        Owner {
+            address: line.address.clone(),
+            weight: 1.0,
+            slots: line.slots.iter().flat_map(|(first, last)| *first..=*last).collect(),
+            gives: true,
+            takes: true,
+        }
+    }
+
+    /// What its slots weigh together.
+    pub fn load(&self, loads: &[f64]) -> f64 {
+        // The `sum` of nothing is -0, which people would read.
+        self.slots.iter().fold(0.0, |sum, slot| sum + loads[usize::from(*slot)])
+    }
+}
+
+/// Gives each owner the slots that bring it as near to its share as slots allow; `loads` is what each slot
+/// weighs. Does nothing if all are off by at most this part of their shares.
+///
+/// # Errors
+/// When an owner has to give everything away and nobody may take it.
+pub fn balance(
+    owners: &mut [Owner],
+    loads: &[f64],
+    tolerance: f64,
+) -> Result<Vec<Transfer>, NoTarget> {
+    let total: f64 = owners.iter().map(|owner| owner.load(loads)).sum();
+    let weights: f64 = owners.iter().map(|owner| owner.weight).sum();
+    if weights <= 0.0 {
+        return Err(NoTarget::ZeroWeights);
+    }
+    let share = |owner: &Owner| total * owner.weight / weights;
+    let surplus = owners.iter().map(|owner| owner.load(loads) - share(owner)).collect();
+    let mut balancing = Balancing { owners, loads, surplus, moved: BTreeMap::new() };
+    let is_right = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
+        true => surplus.abs() <= tolerance * share(owner),
+        false => owner.slots.is_empty(),
+    };
+    if !balancing.owners.iter().zip(&balancing.surplus).all(is_right) {
+        balancing.run()?;
+    }
+    Ok(balancing.steps())
+}
+
+struct Balancing<'a> {
+    /// Without what they have been given.
+    owners: &'a mut [Owner],
+    loads: &'a [f64],
+    /// What each has beyond its share.
+    surplus: Vec<f64>,
+    /// By who gave and who took.
+    moved: BTreeMap<(usize, usize), Vec<u16>>,
+}
+
+impl Balancing<'_> {
+    fn run(&mut self) -> Result<(), NoTarget> {
+        for giver in self.givers() {
+            let gives_all = self.owners[giver].weight == 0.0;
+            // One taker after the other, so that ranges stay whole.
+            for taker in self.takers() {
+                let room = -self.surplus[taker];
+                let wanted = if gives_all { room } else { room.min(self.surplus[giver]) };
+                self.give(giver, taker, wanted);
+            }
+            // What is too heavy for everybody's room still has to go.
+            while gives_all && let Some(slot) = self.owners[giver].slots.pop() {
+                let taker = *self.takers().first().ok_or(NoTarget::NoneAllowed)?;
+                self.hand_over(giver, taker, slot);
+            }
+        }
+        // What is left helps one side as much as it hurts the other, unless they are far apart.
+        while let (Some(&giver), Some(&taker)) = (self.givers().first(), self.takers().first())
+            && self.give(giver, taker, (self.surplus[giver] - self.surplus[taker]) / 2.0)
+        {}
+        Ok(())
+    }
+
+    /// Who can give, the richest first.
+    fn givers(&self) -> Vec<usize> {
+        let may =
+            |index: &usize| self.owners[*index].gives && !self.owners[*index].slots.is_empty();
+        let mut givers: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        givers.sort_by(|a, b| self.surplus[*b].total_cmp(&self.surplus[*a]));
+        givers
+    }
+
+    /// Who may take, the neediest first.
+    fn takers(&self) -> Vec<usize> {
+        let may = |index: &usize| self.owners[*index].takes && self.owners[*index].weight > 0.0;
+        let mut takers: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        takers.sort_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]));
+        takers
+    }
+
+    /// Gives slots to somebody who wants so much, each of which brings both nearer to that.
+    fn give(&mut self, giver: usize, taker: usize, mut wanted: f64) -> bool {
+        if giver == taker {
+            return false;
+        }
+        let loads = self.loads;
+        let load = |slot: &u16| loads[usize::from(*slot)];
+        let mut slots = std::mem::take(&mut self.owners[giver].slots);
+        let mut given = Vec::new();
+        // First what alone makes up for most of it,
+        let most = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
+        let off = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
+        while let Some(at) = (0..slots.len())
+            .rev()
+            .filter(|at| most(&slots[*at], wanted))
+            .min_by(|a, b| off(&slots[*a], wanted).total_cmp(&off(&slots[*b], wanted)))
+        {
+            wanted -= load(&slots[at]);
+            given.push(slots.remove(at));
+        }
+        // then the last ones. Slots that weigh nothing go along where they keep a range whole.
+        let (mut kept, mut weightless) = (Vec::new(), 0);
+        while wanted > 0.0
+            && let Some(slot) = slots.pop()
+        {
+            if load(&slot) < 2.0 * wanted {
+                wanted -= load(&slot);
+                weightless = if load(&slot) > 0.0 { 0 } else { weightless + 1 };
+                given.push(slot);
+            } else {
+                kept.push(slot);
+            }
+        }
+        slots.extend(kept);
+        slots.extend(given.split_off(given.len() - weightless));
+        slots.sort_unstable();
+        self.owners[giver].slots = slots;
+        for slot in &given {
+            self.hand_over(giver, taker, *slot);
+        }
+        !given.is_empty()
+    }
+
+    fn hand_over(&mut self, giver: usize, taker: usize, slot: u16) {
+        self.surplus[giver] -= self.loads[usize::from(slot)];
+        self.surplus[taker] += self.loads[usize::from(slot)];
+        self.moved.entry((giver, taker)).or_default().push(slot);
+    }
+
+    fn steps(self) -> Vec<Transfer> {
+        let Balancing { owners, moved, .. } = self;
+        let steps = moved.into_iter().map(|((giver, taker), mut slots)| {
+            slots.sort_unstable();
+            owners[taker].slots.extend(&slots);
+            let (from, to) = (owners[giver].address.clone(), owners[taker].address.clone());
+            Transfer { from, to, slots }
+        });
+        steps.collect()
+    }
+}
