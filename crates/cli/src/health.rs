@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use slotward_client::RespClient;
+use slotward_config::Role;
 use slotward_config::{CommandLine, Settings, parse_command_line, text_of};
 use slotward_resp::Value;
 use slotward_tls::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-use crate::roles::Role;
 use crate::start;
 
 /// An answer is expected within this time.

@@ -5,23 +5,13 @@
 //! operators. Owns the start of a process (settings, logging, pid file) and nothing of what it
 //! then does.
 
-mod access;
-mod backup;
-mod check;
-mod client;
-mod cluster;
-mod console;
-mod drill;
 mod health;
 mod log;
 mod manual;
-mod on_disk;
 mod roles;
 mod secrets;
 mod start;
-mod stop;
 mod supervisor;
-mod top;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -29,6 +19,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use slotward_admin as admin;
+use slotward_config::Role;
 
 /// `INFO memory` reads its statistics; its size classes fit our entries (docs/architecture.md).
 #[cfg(not(feature = "asan"))]
@@ -60,54 +52,21 @@ enum Command {
         arguments: Vec<OsString>,
     },
     /// Start, stop and look at a cluster
-    Cluster {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(subcommand)]
-        command: cluster::Command,
-    },
+    Cluster(Box<admin::ClusterCommand>),
     /// Keep the data of a whole cluster elsewhere: one moment, or with --follow every second
-    Backup {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(flatten)]
-        options: Box<backup::Options>,
-    },
+    Backup(Box<admin::BackupCommand>),
     /// Fill a cluster of any number of shards, or the folders of one to be started, from a backup
-    Restore {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(flatten)]
-        options: Box<backup::RestoreOptions>,
-    },
+    Restore(Box<admin::RestoreCommand>),
     /// Tell whether the node or sentinel of this container answers; where it serves, its settings say
     Health(health::Options),
     /// Look through a file that a node has kept, and say what is wrong with it
-    Check {
-        #[command(subcommand)]
-        command: check::Command,
-    },
+    Check(Box<admin::CheckCommand>),
     /// Break a node of a running group under writes and show what clients see of it
-    Drill {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(flatten)]
-        options: Box<drill::Options>,
-    },
+    Drill(Box<admin::DrillCommand>),
     /// Serve a page that shows a cluster in a browser, and changes it
-    Console {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(flatten)]
-        options: Box<console::Options>,
-    },
+    Console(Box<admin::ConsoleCommand>),
     /// Show all nodes at a glance: load, latencies, memory, lag, and what costs most
-    Top {
-        #[command(flatten)]
-        access: access::Access,
-        #[command(flatten)]
-        options: top::Options,
-    },
+    Top(Box<admin::TopCommand>),
     /// Print the script with which a shell completes these commands
     Completions(manual::Completions),
     /// Write the man pages into a folder
@@ -127,42 +86,22 @@ fn main() -> ExitCode {
     let name = arguments.first().cloned().unwrap_or_default();
     let name = Path::new(&name).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match name {
-        "redis-server" => start::run(roles::Role::Server, &arguments[1..]),
-        "redis-sentinel" => start::run(roles::Role::Sentinel, &arguments[1..]),
+        "redis-server" => start::run(Role::Server, &arguments[1..]),
+        "redis-sentinel" => start::run(Role::Sentinel, &arguments[1..]),
         _ => match Arguments::parse_from(arguments).command {
-            Command::Server { arguments } => start::run(roles::Role::Server, &arguments),
-            Command::Sentinel { arguments } => start::run(roles::Role::Sentinel, &arguments),
-            Command::Cluster { access, command } => {
-                reach(&access, || cluster::run(&access, &command))
-            }
-            Command::Backup { access, options } => {
-                reach(&access, || backup::backup(&access, &options))
-            }
-            Command::Restore { access, options } => {
-                reach(&access, || backup::restore(&access, &options))
-            }
+            Command::Server { arguments } => start::run(Role::Server, &arguments),
+            Command::Sentinel { arguments } => start::run(Role::Sentinel, &arguments),
             Command::Health(options) => health::run(&options),
-            Command::Check { command } => check::run(&command),
-            Command::Drill { access, options } => reach(&access, || drill::run(&access, &options)),
-            Command::Console { access, options } => {
-                reach(&access, || console::run(&access, &options))
-            }
-            Command::Top { access, options } => reach(&access, || top::run(&access, &options)),
+            Command::Cluster(command) => command.run(),
+            Command::Backup(command) => command.run(),
+            Command::Restore(command) => command.run(),
+            Command::Check(command) => command.run(),
+            Command::Drill(command) => command.run(),
+            Command::Console(command) => command.run(),
+            Command::Top(command) => command.run(),
             Command::Completions(options) => manual::completions(Arguments::command(), &options),
             Command::ManPages(options) => manual::man_pages(Arguments::command(), &options),
         },
-    }
-}
-
-/// Runs a command whose connections are made as the options say.
-fn reach(options: &access::Access, command: impl FnOnce() -> ExitCode) -> ExitCode {
-    match options.apply() {
-        Ok(()) => command(),
-        Err(error) => {
-            // Nobody is left to be told if this fails.
-            let _ = writeln!(std::io::stderr(), "{error:#}");
-            ExitCode::FAILURE
-        }
     }
 }
 

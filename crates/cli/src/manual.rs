@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap_complete::Shell;
 
-use crate::cluster::say;
+use crate::start::say;
 
 /// For which shell.
 #[derive(Debug, clap::Args)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use slotward_config::{Config, Settings};
+use slotward_config::{Config, Role, Settings};
 use slotward_sentinel::{Hosted, Monitor, Security, SentinelConfig};
 use slotward_server::{Host, HostedSentinel, SentinelSeat};
 use slotward_tls::Tls;
@@ -14,54 +14,26 @@ use slotward_types::GRPC_PORT_OFFSET;
 use crate::log::set_log_level;
 use crate::supervisor;
 
-/// The two programs that run until they are stopped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// A data node.
-    Server,
-    /// A sentinel.
-    Sentinel,
-}
-
-impl Role {
-    /// Its name on the command line and in messages.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Role::Server => "server",
-            Role::Sentinel => "sentinel",
-        }
-    }
-
-    /// The settings that it starts from.
-    pub(crate) fn defaults(self) -> Config {
-        match self {
-            Role::Server => Config::new(),
-            Role::Sentinel => Config::for_sentinel(),
-        }
-    }
-
-    /// Runs it until it is stopped. `config_file` is where its settings came from, if from a file.
-    pub(crate) fn serve(self, config: Config, config_file: &str) -> anyhow::Result<()> {
-        let supervised = config.settings().supervised;
-        match self {
-            Role::Server => {
-                ensure!(
-                    config.settings().sentinel.is_empty(),
-                    "lines that begin with 'sentinel' are for a sentinel: start it with \
+/// Runs it until it is stopped. `config_file` is where its settings came from, if from a file.
+pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Result<()> {
+    let supervised = config.settings().supervised;
+    match role {
+        Role::Server => {
+            ensure!(
+                config.settings().sentinel.is_empty(),
+                "lines that begin with 'sentinel' are for a sentinel: start it with \
                      `slotward sentinel` or with --sentinel"
-                );
-                let host = Host { sentinel: Some(Arc::new(host_sentinel)), set_log_level };
-                slotward_server::run(config, config_file, host, || supervisor::ready(supervised))
-            }
-            Role::Sentinel => {
-                // The names of scripts may be relative to it.
-                let dir = &config.settings().dir;
-                std::env::set_current_dir(dir)
-                    .with_context(|| format!("Can't chdir to '{dir}'"))?;
-                let file = (!config_file.is_empty()).then(|| PathBuf::from(config_file));
-                let config = SentinelConfig { file, ..sentinel_config(config)? };
-                Ok(slotward_sentinel::run(config, || supervisor::ready(supervised))?)
-            }
+            );
+            let host = Host { sentinel: Some(Arc::new(host_sentinel)), set_log_level };
+            slotward_server::run(config, config_file, host, || supervisor::ready(supervised))
+        }
+        Role::Sentinel => {
+            // The names of scripts may be relative to it.
+            let dir = &config.settings().dir;
+            std::env::set_current_dir(dir).with_context(|| format!("Can't chdir to '{dir}'"))?;
+            let file = (!config_file.is_empty()).then(|| PathBuf::from(config_file));
+            let config = SentinelConfig { file, ..sentinel_config(config)? };
+            Ok(slotward_sentinel::run(config, || supervisor::ready(supervised))?)
         }
     }
 }

@@ -11,6 +11,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use slotward_config::Role;
 use slotward_config::{
     CommandLine, Config, Settings, Sources, bytes_of, load, parse_command_line, text_of,
 };
@@ -18,7 +19,6 @@ use slotward_system::PidFile;
 use slotward_types::REDIS_VERSION;
 
 use crate::log;
-use crate::roles::Role;
 
 /// Configuration files beyond this size are refused.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -84,10 +84,10 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
         role.name(),
         std::process::id()
     );
-    role.serve(config, &file).inspect_err(|error| tracing::error!("{error:#}"))
+    crate::roles::serve(role, config, &file).inspect_err(|error| tracing::error!("{error:#}"))
 }
 
-fn say(text: &str) -> anyhow::Result<()> {
+pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     // A reader that went away (`| head`) is no failure of ours.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())

@@ -1,9 +1,10 @@
-//! The client side of RESP, for nodes and sentinels that ask other servers: requests out, replies in.
+//! RESP clients: an async one for nodes and sentinels, and a [`blocking`] one for tools.
 //!
-//! Works over any stream. Whoever wants to say something else over the connection afterwards, such as what goes to a
-//! slot's new owner, takes the stream back. The operator's tools block, so they have a client of their own.
+//! Both work over any stream. The async one can return its stream, for example to a slot move.
 //!
 //! **Invariant:** a server that says nothing, or too much, ends in an error.
+
+pub mod blocking;
 
 use std::io;
 use std::time::Duration;

@@ -21,6 +21,7 @@ mod file;
 mod load;
 mod options;
 mod rewrite;
+mod role;
 mod row;
 mod secrets;
 mod sentinel;
@@ -41,6 +42,7 @@ pub use rewrite::{
     for_redis, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
     was_rewritten_with_secrets,
 };
+pub use role::Role;
 pub use row::{Effect, Kind, Mutability, Setting};
 pub use secrets::{REDACTED, is_secret, secret_in_file};
 pub use sentinel::{Monitor, SentinelLines};

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
+use slotward_config::Role;
 
-use crate::client::{self, Client, ClientError};
-use crate::roles::Role;
+use crate::client::{self, ClientError};
 
 /// How often a condition is looked at while it is waited for.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -91,7 +91,7 @@ impl Instance {
 
     /// Whether it answers commands, if only to ask for a password.
     pub(crate) fn answers(&self) -> bool {
-        let answer = Client::connect(&self.address(), super::PATIENCE)
+        let answer = client::connect(&self.address(), super::PATIENCE)
             .and_then(|mut client| client.text(&["PING"]));
         match answer {
             Ok(text) => text == "PONG",

@@ -7,7 +7,7 @@ use slotward_types::host_port;
 
 use super::collect::for_all;
 use super::facts::{Facts, Node};
-use crate::client::{self, Client, ClientError};
+use crate::client::{self, ClientError};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,7 @@ pub(super) fn probe(facts: &Facts, speaks_tls: bool) -> Ports {
         );
     }
     let open = for_all(&Vec::from_iter(sentinels), |address| {
-        let mut client = Client::connect(address, TIMEOUT).ok()?;
+        let mut client = client::connect(address, TIMEOUT).ok()?;
         client.call(&["ACL", "USERS"]).is_ok().then(|| (*address).clone())
     });
     Ports {
@@ -52,7 +52,7 @@ fn refused_replica(node: &Node) -> Option<String> {
     let answer = node.told()?;
     let setting = |name| answer.setting(name).filter(|value| !value.is_empty());
     let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
-    let reply = Client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
+    let reply = client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
     matches!(reply, Err(ClientError::Refused(_, text)) if text.starts_with("WRONGPASS"))
         .then(|| node.address.clone())
 }

@@ -19,11 +19,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use slotward_config::Role;
 
 use process::Instance;
 
 use crate::access::Access;
-use crate::roles::Role;
 
 /// How long one call to a node of this machine may take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);

@@ -59,7 +59,7 @@ impl SentinelOptions {
 
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
-        let mut client = Client::connect(address, PATIENCE)?;
+        let mut client = crate::client::connect(address, PATIENCE)?;
         if matches!(client.call(&["PING"]), Err(error) if is_refusal(&error, &["NOAUTH"])) {
             self.source(access).log_in(&mut client)?;
         }
@@ -225,7 +225,7 @@ impl Source {
         at_sentinel: &[&str],
         at_node: &[&str],
     ) -> Result<String, ClientError> {
-        let mut client = Client::connect(address, patience)?;
+        let mut client = crate::client::connect(address, patience)?;
         let mut answer = client.text(at_sentinel);
         if matches!(&answer, Err(error) if is_refusal(error, &["NOAUTH"])) {
             self.log_in(&mut client)?;

@@ -6,6 +6,7 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use slotward_config::Role;
 
 use super::form::{self, Forming, Place};
 use super::process::{Instance, wait_until};
@@ -13,7 +14,6 @@ use super::progress::Progress;
 use super::status::{SentinelOptions, Source};
 use super::{Layout, Up, say, status};
 use crate::access::Access;
-use crate::roles::Role;
 
 /// Brings the cluster up and returns when it serves.
 pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {

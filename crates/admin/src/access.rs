@@ -192,7 +192,7 @@ impl Access {
         address: &str,
         patience: Duration,
     ) -> Result<Client, ClientError> {
-        let mut client = Client::connect(address, patience)?;
+        let mut client = crate::client::connect(address, patience)?;
         self.log_in(&mut client)?;
         Ok(client)
     }

@@ -1,0 +1,125 @@
+//! A blocking client, for the command-line tools.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use slotward_config::bytes_of;
+use slotward_resp::{ReplyDecoder, Value, encode_command};
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Nobody listens there.
+    #[error("{0} cannot be reached: {1}")]
+    Unreachable(String, std::io::Error),
+    /// The connection broke, or no reply came in time.
+    #[error("{0} did not answer: {1}")]
+    Broken(String, std::io::Error),
+    /// What answers speaks another protocol.
+    #[error("{0} does not speak the Redis protocol")]
+    NotRedis(String),
+    /// It answered with an error.
+    #[error("{0} answered: {1}")]
+    Refused(String, String),
+}
+
+/// Replies beyond this size are not read on.
+const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// What servers are spoken to over.
+pub trait Stream: Read + Write + Send {}
+
+impl<S: Read + Write + Send> Stream for S {}
+
+/// Connects to the first address of the name that takes a connection within `patience`.
+pub fn reach(address: &str, patience: Duration) -> std::io::Result<TcpStream> {
+    let mut last = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
+    for resolved in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&resolved, patience) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// A connection to a node or a sentinel.
+pub struct Client {
+    address: String,
+    stream: Box<dyn Stream>,
+    decoder: ReplyDecoder,
+}
+
+impl Client {
+    /// Asks who is at the other end of this stream, called `address` in errors.
+    pub fn over(address: &str, stream: Box<dyn Stream>) -> Client {
+        let decoder = ReplyDecoder::new(REPLY_BYTES_MAX);
+        Client { address: address.to_owned(), stream, decoder }
+    }
+
+    /// Sends a command and returns its reply; an error reply is an error. Arguments pass through
+    /// [`bytes_of`], so a password can hold any bytes.
+    pub fn call(&mut self, arguments: &[&str]) -> Result<Value, ClientError> {
+        self.call_bytes(&arguments.iter().map(|argument| bytes_of(argument)).collect::<Vec<_>>())
+    }
+
+    /// The same for arguments that are bytes.
+    pub fn call_bytes(&mut self, arguments: &[impl AsRef<[u8]>]) -> Result<Value, ClientError> {
+        let mut request = Vec::new();
+        encode_command(&mut request, arguments.iter().map(AsRef::as_ref));
+        self.send(&request)?;
+        self.receive()
+    }
+
+    /// Sends encoded commands; each reply is to be [received](Client::receive).
+    pub fn send(&mut self, commands: &[u8]) -> Result<(), ClientError> {
+        let sent = self.stream.write_all(commands);
+        sent.map_err(|error| ClientError::Broken(self.address.clone(), error))
+    }
+
+    /// The next reply; an error reply is an error.
+    pub fn receive(&mut self) -> Result<Value, ClientError> {
+        loop {
+            match self.decoder.decode() {
+                Ok(Some(Value::Error(text))) => {
+                    return Err(ClientError::Refused(self.address.clone(), text));
+                }
+                Ok(Some(value)) => return Ok(value),
+                Ok(None) => self.read_more()?,
+                Err(_) => return Err(ClientError::NotRedis(self.address.clone())),
+            }
+        }
+    }
+
+    /// Sends a command whose reply is text.
+    pub fn text(&mut self, arguments: &[&str]) -> Result<String, ClientError> {
+        let value = self.call(arguments)?;
+        let text = value.as_str().map(str::to_owned);
+        text.ok_or_else(|| ClientError::NotRedis(self.address.clone()))
+    }
+
+    fn read_more(&mut self) -> Result<(), ClientError> {
+        let broken = |error| ClientError::Broken(self.address.clone(), error);
+        let mut chunk = [0; 16 << 10];
+        let read = loop {
+            match self.stream.read(&mut chunk) {
+                // By a signal, whose handler knows what to do.
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => break read,
+            }
+        };
+        // A read timeout shows as "Resource temporarily unavailable".
+        let named = |error: std::io::Error| match error.kind() {
+            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
+            _ => error,
+        };
+        match read.map_err(named).map_err(broken)? {
+            0 => Err(broken(ErrorKind::UnexpectedEof.into())),
+            count => {
+                self.decoder.buffer_mut().extend_from_slice(&chunk[..count]);
+                Ok(())
+            }
+        }
+    }
+}

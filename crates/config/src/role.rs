@@ -1,0 +1,30 @@
+//! The two kinds of server process.
+
+use crate::Config;
+
+/// The two programs that run until they are stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A data node.
+    Server,
+    /// A sentinel.
+    Sentinel,
+}
+
+impl Role {
+    /// Its name on the command line and in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Server => "server",
+            Role::Sentinel => "sentinel",
+        }
+    }
+
+    /// The settings that it starts from.
+    pub fn defaults(self) -> Config {
+        match self {
+            Role::Server => Config::new(),
+            Role::Sentinel => Config::for_sentinel(),
+        }
+    }
+}
