@@ -7,6 +7,7 @@
 mod edges;
 mod functions;
 mod layers;
+mod links;
 mod machines;
 mod run;
 mod tidy;
@@ -18,16 +19,20 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 Usage: cargo xtask COMMAND
 
-  ci    every check, as `make test` runs it; writes nothing
-  sim   the control plane under seeds: a story of one, or many (`cargo xtask sim --help`)
-  tidy  crate edges, module headers, forbidden words, function lengths, links
-  docs  write the generated pages under docs/ again
-  fix   format, apply clippy's suggestions, write pages and function lengths again
+  check          format, linters and unit tests
+  process-tests  build, then run pytest with the given arguments
+  ci             every check, as `make test` runs it
+  sim            simulate the control plane (`cargo xtask sim --help`)
+  tidy           crate edges, module headers, function lengths, links
+  docs           regenerate the generated pages
+  fix            format, apply clippy's fixes, regenerate pages
 ";
 
 fn main() -> ExitCode {
     let command = std::env::args().nth(1).unwrap_or_default();
     let result = match command.as_str() {
+        "check" => run::check(),
+        "process-tests" => run::process_tests(),
         "ci" => run::ci(),
         "sim" => run::sim(),
         "tidy" => tidy::tidy(),

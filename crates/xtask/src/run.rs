@@ -9,6 +9,9 @@ use std::{env, fs};
 use crate::walk::{files, root};
 use crate::{functions, tidy};
 
+/// Every crate but the simulator, whose `plants` feature would otherwise reach the product.
+const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"];
+
 /// Runs the simulator, optimised, with the arguments that follow.
 pub(crate) fn sim() -> Result<(), String> {
     let arguments: Vec<String> = env::args().skip(2).collect();
@@ -32,17 +35,30 @@ fn no_plants() -> Result<(), String> {
     }
 }
 
-/// Every check; the process tests come last, so that their closing line ends the output.
-pub(crate) fn ci() -> Result<(), String> {
+/// The quick loop: format, linters and unit tests.
+pub(crate) fn check() -> Result<(), String> {
     step("format", || cargo(&["fmt", "--all", "--check"], &[]))?;
     step("tidy", tidy::tidy)?;
-    step("ruff and shellcheck", scripts)?;
-    step("the console's page", page)?;
+    step("ruff, mypy and shellcheck", scripts)?;
+    step("console", page)?;
+    step("clippy and unit tests", || unit_tests(PRODUCT))
+}
+
+/// Every check. The process tests come last, so that their summary ends the output.
+pub(crate) fn ci() -> Result<(), String> {
     step("licences, bans and sources", dependencies)?;
-    step("no plants in the product", no_plants)?;
-    step("clippy refuses", clippy_refuses)?;
-    step("clippy and unit tests", unit_tests)?;
-    step("process tests", process_tests)
+    step("no planted bugs in the product", no_plants)?;
+    step("clippy is in effect", clippy_refuses)?;
+    check()?;
+    step("simulator", || unit_tests(&["-p", "slotward-sim"]))?;
+    step("rustdoc", rustdoc)?;
+    step("process tests", || finish(pytest(&["tests", "--strict-skips"])?))
+}
+
+fn rustdoc() -> Result<(), String> {
+    let arguments =
+        ["doc", "--locked", "--workspace", "--no-deps", "--document-private-items", "--keep-going"];
+    cargo(&arguments, &[("RUSTDOCFLAGS", "-D warnings")])
 }
 
 /// What is written in Python (`ruff.toml` says which files) and for the shell.
@@ -50,11 +66,23 @@ fn scripts() -> Result<(), String> {
     let mut ruff = Command::new(python()?);
     ruff.args(["-m", "ruff", "check", "--quiet"]);
     finish(ruff)?;
+    python_types()?;
     let mut shellcheck = Command::new("shellcheck");
     for folder in ["scripts", "deploy"] {
         shellcheck.args(files(folder, &[".sh"])?.iter().map(|file| &file.path));
     }
     finish(shellcheck)
+}
+
+/// Type-checks the Python files outside `tests/` that are not on ruff's exception list.
+fn python_types() -> Result<(), String> {
+    let mut list = Command::new(python()?);
+    list.args(["-m", "ruff", "check", "--show-files", "--extend-exclude", "tests"]);
+    let list = list.current_dir(root()).output().map_err(|error| format!("ruff: {error}"))?;
+    let list = String::from_utf8_lossy(&list.stdout);
+    let mut mypy = Command::new(python()?);
+    mypy.args(["-m", "mypy"]).args(list.lines().filter(|path| path.ends_with(".py")));
+    finish(mypy)
 }
 
 /// Checks the dependencies against `deny.toml`.
@@ -78,18 +106,12 @@ fn page() -> Result<(), String> {
 pub(crate) fn docs() -> Result<(), String> {
     let (page, _) = crate::machines::survey(&files("crates", &[".rs"])?);
     std::fs::write(root().join(crate::machines::PAGE), page).map_err(|error| error.to_string())?;
-    let crates: Vec<String> = files("crates", &["docs.rs"])?
-        .iter()
-        .filter(|file| file.path.ends_with("/tests/docs.rs"))
-        .filter_map(|file| Some(format!("slotward-{}", file.path.split('/').nth(1)?)))
-        .collect();
-    for package in crates {
-        cargo(&["test", "-p", &package, "--test", "docs"], &[("UPDATE", "1")])?;
-    }
-    // The page of commands is what a running node says about them.
-    cargo(&["build", "--release", "--locked", "-p", "slotward"], &[])?;
-    let mut command = Command::new(python()?);
-    command.args(["-m", "pytest", "-q", "tests/test_docs.py"]).env("UPDATE", "1");
+    let environment = [&WITH_CLIPPY[..], &[("UPDATE", "1")]].concat();
+    cargo(&[&["test", "--test", "docs"], PRODUCT].concat(), &environment)?;
+    // The command reference comes from a running node.
+    build_binary()?;
+    let mut command = pytest(&["tests/docs/test_docs.py"])?;
+    command.env("UPDATE", "1");
     finish(command)
 }
 
@@ -131,30 +153,39 @@ fn clippy_refuses() -> Result<(), String> {
     }
 }
 
-/// Compiled with clippy; this makes the binary for the process tests, too. The simulation by itself: it has
-/// planted bugs built in, and everything else would be built with them, and then again for the product.
-fn unit_tests() -> Result<(), String> {
+/// Compiles with clippy and runs the unit tests. This also builds the binary for the process tests.
+fn unit_tests(packages: &[&str]) -> Result<(), String> {
     let nextest = Command::new("cargo").args(["nextest", "--version"]).output();
     let runner: &[&str] = match nextest {
-        Ok(output) if output.status.success() => &["nextest", "run"],
+        Ok(output) if output.status.success() => &["nextest", "run", "--status-level", "slow"],
         _ => &["test"],
     };
     let targets = ["--lib", "--bins", "--tests", "--examples", "--locked", "--no-fail-fast"];
-    for packages in [&["--workspace", "--exclude", "slotward-sim"][..], &["-p", "slotward-sim"]] {
-        cargo(&[runner, packages, &targets].concat(), &WITH_CLIPPY)?;
-    }
-    Ok(())
+    cargo(&[runner, packages, &targets].concat(), &WITH_CLIPPY)
 }
 
-/// On the build that the unit tests have made: with assertions, and without optimising everything once more.
-fn process_tests() -> Result<(), String> {
+/// Builds the dev binary. Naming a test selects the features of [`unit_tests`], so both share a build.
+fn build_binary() -> Result<(), String> {
+    cargo(
+        &[&["build", "--locked", "--bin", "slotward", "--test", "names"], PRODUCT].concat(),
+        &WITH_CLIPPY,
+    )
+}
+
+/// Builds, then runs pytest with the remaining command-line arguments.
+pub(crate) fn process_tests() -> Result<(), String> {
+    build_binary()?;
+    finish(pytest(&[])?)
+}
+
+/// Pytest on the dev binary, which has debug assertions.
+fn pytest(arguments: &[&str]) -> Result<Command, String> {
     let mut command = Command::new(python()?);
     command.env("BINARY", root().join("target/debug/slotward"));
-    // They mostly wait. Tests of one file share fixtures.
-    command
-        .args(["-m", "pytest", "tests", "-q", "-n", "3", "--dist", "loadfile"])
-        .args(env::args().skip(2));
-    finish(command)
+    // The tests mostly wait, so three fit on two cores. Tests of one file share fixtures.
+    command.args(["-m", "pytest", "-q", "-n", "3", "--dist", "loadfile"]);
+    command.args(arguments).args(env::args().skip(2));
+    Ok(command)
 }
 
 /// The Python that has what the process tests need.

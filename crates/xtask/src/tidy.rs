@@ -5,7 +5,7 @@ use std::fs;
 use crate::edges::{CRATES, check_manifest, crate_of};
 use crate::functions;
 use crate::walk::{Text, files, root};
-use crate::{layers, machines};
+use crate::{layers, links, machines};
 
 /// What crates below the line may not name, and why.
 const IMPURE: &[(&str, &str)] = &[
@@ -53,10 +53,10 @@ pub(crate) fn tidy() -> Result<(), String> {
         let texts = files(folder, &[".rs", ".py", ".js", ".sh", ".proto", ".toml", ".md"])?;
         complaints.extend(texts.iter().flat_map(unfinished));
     }
-    complaints.extend(files("docs", &[".md"])?.iter().flat_map(dead_links));
-    let readme =
-        fs::read_to_string(root().join("README.md")).map_err(|e| format!("README.md: {e}"))?;
-    complaints.extend(dead_links(&Text { path: "README.md".to_owned(), text: readme }));
+    complaints.extend(links::check(&files(
+        "",
+        &[".md", ".rs", ".py", ".js", ".yml", ".yaml", ".toml", ".sh"],
+    )?));
     if complaints.is_empty() { Ok(()) } else { Err(complaints.join("\n")) }
 }
 
@@ -156,18 +156,6 @@ fn unfinished(file: &Text) -> Vec<String> {
         .collect()
 }
 
-/// Links to files that are not there.
-fn dead_links(file: &Text) -> Vec<String> {
-    let folder =
-        root().join(&file.path).parent().map(|folder| folder.to_owned()).unwrap_or_default();
-    let targets = file.text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    targets
-        .filter(|target| !target.is_empty() && !target.contains("://") && !target.contains(' '))
-        .filter(|target| !folder.join(target).exists())
-        .map(|target| format!("{}: links to {target}, which is not there", file.path))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,9 +194,5 @@ mod tests {
         assert_eq!(purity(&text("crates/keyspace/src/a.rs", clock)).len(), 1);
         assert_eq!(purity(&text("crates/server/src/a.rs", clock)).len(), 0);
         assert_eq!(unfinished(&text("a.rs", concat!("// TO", "DO: later\nTODOS\n"))).len(), 1);
-        assert_eq!(
-            dead_links(&text("README.md", "[a](Cargo.toml) [b](no.md) [c](https://x/y)")).len(),
-            1
-        );
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct Text {
 }
 
 /// Folders that hold nothing of ours.
-const FOREIGN: &[&str] = &["target", "node_modules", "__pycache__", "data"];
+const FOREIGN: &[&str] = &["target", "node_modules", "__pycache__"];
 
 /// All files under this folder of the repository whose names end so, sorted.
 pub(crate) fn files(folder: &str, endings: &[&str]) -> Result<Vec<Text>, String> {
@@ -39,7 +39,10 @@ fn collect(
         let path = entry.map_err(|error| say(folder, error))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if path.is_dir() {
-            if !name.starts_with('.') && !FOREIGN.contains(&name.as_str()) {
+            if !name.starts_with('.')
+                && path != root.join("data")
+                && !FOREIGN.contains(&name.as_str())
+            {
                 collect(root, &path, endings, found)?;
             }
         } else if endings.iter().any(|ending| name.ends_with(ending)) {
