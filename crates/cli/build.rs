@@ -1,12 +1,14 @@
-//! Tells the program of which commit it is, for `slotward --version`.
+//! Embeds the commit in the binary, for `slotward --version`.
 //!
-//! Only optimised builds look for it: a development build would be compiled anew after each commit.
+//! Only optimised builds query git: a development build would otherwise be recompiled after every
+//! commit.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Names the commit where the sources have no history: in an image, or in a package's build.
+/// Environment variable that supplies the commit when there is no git history, as in image and
+/// package builds.
 const GIVEN: &str = "BUILD_COMMIT";
 
 fn main() {
@@ -20,7 +22,7 @@ fn main() {
     println!("cargo::rustc-env=VERSION_AND_COMMIT={version}{commit}");
 }
 
-/// The commit that is checked out, and its day.
+/// Returns the checked-out commit and its date.
 fn from_history() -> Option<String> {
     let root =
         Path::new(&env::var("CARGO_MANIFEST_DIR").ok()?).join("../..").canonicalize().ok()?;
@@ -29,12 +31,12 @@ fn from_history() -> Option<String> {
         let text = String::from_utf8(output.stdout).ok()?.trim().to_owned();
         (output.status.success() && !text.is_empty()).then_some(text)
     };
-    // Unpacked sources may lie in somebody else's repository.
+    // Unpacked sources may be inside an unrelated repository.
     if PathBuf::from(git(&["rev-parse", "--show-toplevel"])?).canonicalize().ok()? != root {
         return None;
     }
-    // It grows with each commit and each change of the branch. Without one, a file that is not there would have cargo
-    // build anew each time.
+    // The reflog grows with every commit and branch switch. Watch it only if it exists: a missing
+    // file makes cargo rebuild every time.
     let log = root.join(git(&["rev-parse", "--git-path", "logs/HEAD"])?);
     if log.exists() {
         println!("cargo::rerun-if-changed={}", log.display());

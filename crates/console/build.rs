@@ -1,10 +1,10 @@
-//! Makes the table of the page's files: whoever writes the page only adds a file.
+//! Generates the table of embedded web assets, so that adding an asset only takes adding its file.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Types by the end of a name. Other files, such as licences, are not served.
+/// File extensions to serve. Other files, such as licences, are not served.
 const SERVED: &[&str] = &["html", "css", "js", "json", "svg", "png", "webmanifest"];
 
 fn main() -> io::Result<()> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Asked at run time: a build folder may be copied together with its programs.
+    // Read at run time: the build directory may be copied together with its binaries.
     let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
     let files = protox::compile(["raft.proto", "control.proto"], [&root])?;

@@ -164,7 +164,7 @@ def test_what_cannot_meet_says_why(bare, tmp_path):
     three, four = bare(2)
     assert one.call("CLUSTER", "MEET", HOST, two.port)
     assert three.call("CLUSTER", "MEET", HOST, four.port)
-    with pytest.raises(redis.ResponseError, match="sentinels of their own"):
+    with pytest.raises(redis.ResponseError, match="different sentinel groups"):
         one.call("CLUSTER", "MEET", HOST, four.port)
     plain = node(tmp_path).start()
     for host, port, why in [(HOST, free_port(), "cannot meet"), (HOST, plain.port, "cluster support disabled")]:

@@ -100,7 +100,7 @@ def test_others_are_served_meanwhile(servers):
     assert ours.call("APPEND", "key", ", after") == 13
     assert session.say("s")[:2] == ["<redis> APPEND key !", "<reply> 14"], "it sees what is there when it looks"
     assert ours.call("APPEND", "key", ".") == 14
-    assert session.say("r", "KEYS", "*")[1].startswith('<reply> "-ERR This command is about more')
+    assert session.say("r", "KEYS", "*")[1].startswith('<reply> "-ERR This command needs more')
     assert "<endsession>" in session.say("c")
     assert session.end() == b"before, after!"
     assert ours.call("GET", "key") == "before, after."

@@ -112,7 +112,7 @@ def test_check_refuses_the_logs_that_a_start_refuses(folder, line, cause):
     log = node.folder / "appendonly.aof"
     log.write_bytes(encode(["RPUSH", "ids", 1, 2]) + encode(line.split()))
     status, output, _ = run_binary("check", "aof", log, "--databases", 16, cwd=node.folder)
-    assert status == bool(cause) and (cause or "The log is whole") in output, output
+    assert status == bool(cause) and (cause or "The AOF is intact") in output, output
     assert list(node.folder.iterdir()) == [log], "the check writes nothing"
     node.start(wait=not cause)
     assert node.process.wait(60) == 1 if cause else node.stop() == 0

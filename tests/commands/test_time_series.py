@@ -195,7 +195,7 @@ def test_every_node_answers_for_the_cluster(cluster):
         assert node.call("TS.QUERYLABELS", "VALUES", "half", "FILTER", "kind=raw") == ["0", "1"]
         early = node.call("TS.MRANGE", 0, 3, "AGGREGATION", "max,count", 10, "EXCLUDEEMPTY", "FILTER", "half=1")
         assert early == [[keys[number], [], [[0, str(number), "1"]]] for number in (1, 3)]
-    with pytest.raises(redis.ResponseError, match="whole cluster"):
+    with pytest.raises(redis.ResponseError, match="cluster-wide"):
         cluster.nodes[0].call("EVAL", "return redis.call('TS.QUERYINDEX', 'kind=raw')", 0)
     # While slots move, nothing is told twice and nothing is missed.
     source = cluster.master_of("{a}")

@@ -177,7 +177,7 @@ def test_slots_move_by_the_map(console, chromium):
         page.get_by_role("combobox", name="To").select_option(label="Shard 3")
         page.get_by_role("button", name="Move …").click()
         page.get_by_role("button", name="Move them").click()
-        page.get_by_text("The slots are on their way.").wait_for()
+        page.get_by_text("The slots are being moved.").wait_for()
 
     def moved():
         shard = next(shard for shard in console.ask("cluster")["shards"] if shard["id"] == third)

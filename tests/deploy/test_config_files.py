@@ -159,9 +159,9 @@ def test_keys_and_certificates_load_in_all_forms_of_openssl(tmp_path, launch):
 
 
 @pytest.mark.parametrize(("why", "command", "says"), [
-    ("an old cipher", ("pkcs8", "-topk8", "-v1", "PBE-SHA1-3DES", *PASS), "encrypted in a way that is not read"),
+    ("an old cipher", ("pkcs8", "-topk8", "-v1", "PBE-SHA1-3DES", *PASS), "unsupported encryption scheme"),
     ("binary", ("pkey", "-outform", "der"), "binary (DER or PKCS #12)"),
-    ("another password", ("ec", "-des3", "-passout", "pass:other"), "the password does not open the key"),
+    ("another password", ("ec", "-des3", "-passout", "pass:other"), "the password does not decrypt the key"),
 ])
 def test_a_key_that_does_not_load_says_why(tmp_path, why, command, says):
     authority = Authority(tmp_path)

@@ -179,7 +179,7 @@ def test_the_unix_socket_goes_to_a_group_of_the_process(start, open_folder, open
     assert (about.st_gid, about.st_mode & 0o777) == (grp.getgrnam("daemon").gr_gid, 0o770)
     path.unlink()
     status, out, err = subprocess_of([*as_user("nobody"), open_binary, "server", "--port", free_port(), *options])
-    assert status != 0 and "the group 'daemon', to which this process has to belong" in out + err
+    assert status != 0 and "cannot change its group to 'daemon'" in out + err
 
 
 def test_the_unit_lets_the_socket_go_to_a_group():
@@ -205,7 +205,7 @@ def test_a_unix_socket_is_taken_from_the_dead_only(start, folder):
     assert client.ping() and third.stop() == 0 and not path.exists()
     path.write_text("precious")
     status, out, err = run_binary(*second)
-    assert status != 0 and "no socket" in out + err and path.read_text() == "precious"
+    assert status != 0 and "not a socket" in out + err and path.read_text() == "precious"
 
 
 def test_who_ends_leaves_the_socket_and_the_pid_file_of_a_successor(start, folder):
@@ -315,7 +315,7 @@ def test_config_rewrite_copies_nothing_out_of_an_included_file(start, folder):
     assert server.client().config_get("maxmemory", "save") == {"maxmemory": str(50 << 20), "save": "900 1"}
     server.call("ACL", "DELUSER", "report")
     server.call("CONFIG", "SET", "hz", "33")
-    with pytest.raises(redis.ResponseError, match="'report': a file that it includes names them"):
+    with pytest.raises(redis.ResponseError, match="'report', which are defined in an included file"):
         server.call("CONFIG", "REWRITE")
     assert "hz 33" in conf.read_text(), "the rest is written"
 

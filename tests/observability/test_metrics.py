@@ -199,7 +199,7 @@ def test_tls_is_spoken_where_clients_speak_it(folder, tmp_path):
 def test_health_of_a_master_and_its_replica(start):
     master, master_port = start()
     replica, replica_port = start("--replicaof", f"{HOST} {master.port}")
-    eventually(lambda: status(replica_port, "/health/ready") == 200, "the first synchronisation")
+    eventually(lambda: status(replica_port, "/health/ready") == 200, "the initial sync")
     eventually(lambda: status(replica_port, "/health/replica") == 200, "the link")
     assert [status(master_port, f"/health{path}") for path in ("", "/ready", "/master", "/replica")] == \
         [200, 200, 200, 503]

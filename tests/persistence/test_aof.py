@@ -220,7 +220,7 @@ def test_a_torn_end_is_cut_and_damage_stops_the_start(tmp_path):
     status, output, _ = run_binary("check", "aof", server.folder)
     assert status == 1 and "damaged at offset" in output, output
     status, output, _ = run_binary("check", "aof", folder_of(server), "--fix")
-    assert status == 0 and "The log is whole." in output, output
+    assert status == 0 and "The AOF is intact." in output, output
     assert len(list(folder_of(server).glob("*.from-*"))) == 1, "what was cut off is kept"
     server.start()
     assert 0 < server.call("DBSIZE") < 10
@@ -237,7 +237,7 @@ def test_scripts_in_an_old_log_are_run(tmp_path):
         log.write(b"".join(map(encode, [["MULTI"], ["INCR", "key"], ["EVAL", script, 1, "key", "b"], ["EXEC"]])))
     server.start()
     assert server.call("GET", "key") == "5" and server.call("LRANGE", "list", 0, -1) == ["a", "b"]
-    assert "a script in the log fails" in server.log
+    assert "a script in the log failed" in server.log
 
 
 def test_copies_on_disk_are_counted(tmp_path):

@@ -125,9 +125,9 @@ def data_file(folder, content, name="dump.rdb"):
 @pytest.mark.parametrize("why, content, words", [
     ("a module's key", DATA % MODULE_KEY, 'the key "m" holds a value of the module type fooNNNNNA'),
     ("a module's other data", DATA % b"\xf7\x81~\x8a\r4\xd3M\x00\x00\x02\x01\x02\x07\x00",
-     "there are data of the module type fooNNNNNA"),
-    ("a younger type", b"REDIS0017\x22\x03key" + bytes(8), "RDB version 17 is not known"),
-    ("functions that do not load", DATA % b"\xf5\x09#!lua x=y", "a library of functions"),
+     "found data of the module type fooNNNNNA"),
+    ("a younger type", b"REDIS0017\x22\x03key" + bytes(8), "unknown RDB version 17"),
+    ("functions that do not load", DATA % b"\xf5\x09#!lua x=y", "a function library"),
 ])
 def test_a_file_that_cannot_be_kept_whole_ends_the_start(folder, why, content, words):
     base = "appendonlydir/appendonly.aof.1.base.rdb"

@@ -91,7 +91,7 @@ def test_a_node_that_saves_nothing_is_named(folder: str, start_node) -> None:
     store = pathlib.Path(folder) / "store"
     slotward("backup", store, "--cluster", node.address)
     text = slotward("restore", store, "--cluster", node.address, "--replace")
-    assert f"Not on disk, as the settings `save` and `appendonly` say: {node.address}" in text, text
+    assert f"Not on disk, because `save` and `appendonly` are off: {node.address}" in text, text
 
 
 def test_what_was_flushed_stays_away(start_node) -> None:

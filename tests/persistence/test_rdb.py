@@ -262,7 +262,7 @@ def test_a_check_says_what_is_wrong_and_where(start):
     fill(one)
     one.call("SAVE")
     status, output, _ = harness.run_binary("check", "rdb", dump_of(one))
-    assert status == 0 and "is whole" in output and "zset" in output
+    assert status == 0 and "is intact" in output and "zset" in output
     damaged = bytearray(dump_of(one).read_bytes())
     damaged[5000:5010] = b"\xff" * 10
     dump_of(one).write_bytes(damaged)

@@ -116,7 +116,7 @@ def test_certificates_change_while_it_runs(start, authority):
         with pytest.raises(redis.ResponseError, match="Unable to update TLS"):
             client.config_set("tls-cert-file", str(bad))
     assert client.config_get("tls-cert-file")["tls-cert-file"].endswith("server.crt")
-    with pytest.raises(redis.ResponseError, match="is not that of the certificate"):
+    with pytest.raises(redis.ResponseError, match="does not match the certificate"):
         client.config_set("tls-cert-file", str(authority.issue("other")[0]))
     assert shown_certificate(server, authority) == "server"
     # Renewed in its place, and read again because it is set again.

@@ -76,7 +76,7 @@ class Found:
         found = set()
         for sentinel in self.sentinels:
             for line in sentinel.log.splitlines():
-                if "belongs to the group from its start" in line or "formed the group" in line:
+                if "initialized Raft as an initial member" in line or "formed the group" in line:
                     found.add(line.split("group=")[1].split()[0])
         return found
 
@@ -187,7 +187,7 @@ def test_too_few_form_nothing(found, start_node):
     three = found(master.port, quorum=2)
     alone = three.sentinels[0]
     alone.start()
-    eventually(lambda: "waits for others to form the group" in alone.log, "it to wait")
+    eventually(lambda: "waiting for peers to form the group" in alone.log, "it to wait")
     assert json.loads(alone.call("SENTINEL", "SLOTWARD-STATUS"))["group"] is None
     assert master.call("SET", "nobody", "interferes")
     for sentinel in three.sentinels[1:]:
@@ -300,7 +300,7 @@ def test_a_watched_node_that_lost_its_folder_comes_back_as_a_replica(found, star
 def test_a_node_with_data_of_its_own_does_not_rejoin(start_node):
     node = start_node()
     node.call("SET", "mine", "1")
-    with pytest.raises(redis.ResponseError, match="data of its own"):
+    with pytest.raises(redis.ResponseError, match="with its own data"):
         node.call("SLOTWARD", "REJOIN", "0" * 32, "mymaster", "", f"{HOST}:1")
     assert node.call("GET", "mine") == "1"
 
@@ -406,5 +406,5 @@ def test_a_node_belongs_to_one_group(found, start_node):
         master.call("SLOTWARD", "ATTEND", "0" * 32, "mymaster", "", f"{HOST}:1")
     # Nodes of a cluster have other ways.
     lonely = start_node("--cluster-enabled", "yes")
-    with pytest.raises(redis.ResponseError, match="told of others with CLUSTER MEET"):
+    with pytest.raises(redis.ResponseError, match="joins others with CLUSTER MEET"):
         lonely.call("SLOTWARD", "ATTEND", "0" * 32, "mymaster", "", f"{HOST}:1")

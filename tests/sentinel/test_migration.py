@@ -292,7 +292,7 @@ def test_a_node_that_follows_a_foreign_master_is_not_taken_back(watch, start_nod
     eventually(lambda: node.call("GET", "from") == "redis", "the node to follow it")
     sentinels.start_all()
     def refused():
-        return any("which is no server of mymaster" in s.log for s in sentinels.all())
+        return any("which is not a member of mymaster" in s.log for s in sentinels.all())
     eventually(refused, "the node to refuse its former sentinels")
     assert follows(node, foreign)
     with pytest.raises(redis.ReadOnlyError):
@@ -358,7 +358,7 @@ def test_a_node_leaves_sentinels_that_are_gone(watch, start_node):
     sentinels = watch(master.port)
     sentinels.start_all()
     eventually(lambda: sentinels.in_log(master, replica), "the log to have them")
-    with pytest.raises(redis.ResponseError, match="say SENTINEL REMOVE"):
+    with pytest.raises(redis.ResponseError, match="send SENTINEL REMOVE"):
         replica.call("SLOTWARD", "RELEASE", "NO", "ONE")
     sentinels.kill()
     eventually(lambda: master.call("SLOTWARD", "RELEASE", "NO", "ONE"), "the master to leave")
@@ -370,5 +370,5 @@ def test_a_node_leaves_sentinels_that_are_gone(watch, start_node):
         node.start()
     eventually(lambda: follows(replica, master), "the replica to follow it after a restart")
     assert master.call("SET", "it", "serves")
-    with pytest.raises(redis.ResponseError, match="no sentinels decide"):
+    with pytest.raises(redis.ResponseError, match="not managed by sentinels"):
         master.call("SLOTWARD", "RELEASE", "NO", "ONE")

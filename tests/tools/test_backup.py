@@ -119,7 +119,7 @@ def test_one_moment_of_a_cluster_under_writes_fills_another(source, empty_cluste
         ended = time.time()
         journal.wait(10)
     assert "3 shards (3 of them from replicas)" in text, text
-    assert "first: whole; 3 shards" in slotward("check", "backup", store)
+    assert "first: intact; 3 shards" in slotward("check", "backup", store)
     target = redis.RedisCluster(HOST, empty_cluster.nodes[0].port, decode_responses=True)
     address = empty_cluster.nodes[0].address
     target.set("in the way", 1)
@@ -144,7 +144,7 @@ def test_any_second_after_a_backup(source, folder, start_node):
         journal.wait(20)
         command = [BINARY, "backup", store, "--cluster", source.nodes[0].address, "--follow", "--every", "1"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as following:
-            assert "all that was answered before" in following.stdout.readline()
+            assert "all writes acknowledged before" in following.stdout.readline()
             since = time.time()
             # A new master goes on telling the time, and the backup goes on with its history.
             victim = source.master_of("0:0")
@@ -209,7 +209,7 @@ def test_damage_is_found_and_nothing_damaged_is_restored(folder, start_node):
     file.write_bytes(content)
     text = slotward("check", "backup", store, fails=True)
     assert "b/shard-1.rdb: damaged between the bytes" in text or "checksum" in text, text
-    assert "NOT whole" in text
+    assert "NOT intact" in text
     text = slotward("restore", store, "--folders", pathlib.Path(folder) / "new", fails=True)
     assert "shard-1.rdb is damaged" in text, text
 
@@ -257,7 +257,7 @@ def test_old_backups_go_when_a_new_one_is_whole(folder, start_node):
     (store / "d/shard-1.rdb").unlink()
     assert "d is damaged" in slotward(*take, "--name", "e", "--keep", 2)
     assert {path.name for path in store.iterdir()} == {"c", "d", "e", "others"}
-    assert "how many" in slotward(*take, "--keep", "2 days", fails=True)
+    assert "expected a count" in slotward(*take, "--keep", "2 days", fails=True)
 
 
 def test_a_bucket_is_a_store(folder, start_node):
@@ -295,4 +295,4 @@ def test_a_redis_is_backed_up_and_filled_as_well(folder, start_redis):
     slotward("restore", store, "--cluster", redis_server.address)
     assert redis_server.call("DEBUG", "DIGEST") == want
     text = slotward("backup", store, "--cluster", redis_server.address, "--name", "more", "--follow", fails=True)
-    assert "--follow needs nodes of Slotward" in text, text
+    assert "--follow needs Slotward nodes" in text, text

@@ -97,8 +97,8 @@ def follow(store, _):
     with tempfile.TemporaryDirectory() as folder:
         node = harness.node(folder).start()
         with Following(PLACE, node, "--name", "new", environment=store.environment) as following:
-            eventually(lambda: "was answered" in following.output or following.process.poll(), "the first backup")
-            if "was answered" in following.output:
+            eventually(lambda: "writes acknowledged" in following.output or following.process.poll(), "the first backup")
+            if "writes acknowledged" in following.output:
                 node.call("SET", "key:0", 1)
                 second = following.catch_up()
                 eventually(lambda: following.reach() > second, "another increment")

@@ -72,8 +72,8 @@ def test_what_cannot_be_done_is_said(cluster):
     for words, reason in [
         (("failover", "--cluster", node, "nobody"), "no node 'nobody'"),
         (("reshard", "--cluster", node, "--to", node, "--slots", 16384), "there are only"),
-        (("rebalance", "--cluster", node, "--weight", f"{node}=x"), "no NODE=WEIGHT"),
-        (("rebalance",), "which cluster?"),
+        (("rebalance", "--cluster", node, "--weight", f"{node}=x"), "not NODE=WEIGHT"),
+        (("rebalance",), "no cluster specified"),
         (("add", "--cluster", node, f"{HOST}:1", "--timeout-s", 2), f"{HOST}:1 to join"),
     ]:
         status, out, err = run_binary("cluster", *words)

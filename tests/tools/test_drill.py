@@ -143,7 +143,7 @@ def test_everybody_tells_the_same_history(running):
     assert status == 0 and "bob, default (by default from " in out, out + err
     for since in ("yesterday", "5", "1y"):
         status, out, err = run_binary("cluster", "history", "--cluster", node, "--since", since)
-        assert status == 2 and "write how long ago" in err, err
+        assert status == 2 and "expected a duration" in err, err
 
 
 def test_a_replica_and_a_sentinel_leave_in_order(running):
@@ -169,7 +169,7 @@ def test_what_a_drill_cannot_do_is_said(running):
         status, out, err = run_binary("drill", "--sentinels", sentinels, *options)
         assert status == 1 and words in out + err, (options, out, err)
     status, _, err = run_binary("drill", "--sentinels", f"{HOST}:1")
-    assert status == 1 and "nobody tells how the cluster is" in err
+    assert status == 1 and "cannot read the cluster's state" in err
 
 
 def test_a_hook_is_used_in_place_of_signals(running, folder):
@@ -298,7 +298,7 @@ def test_a_master_that_finds_no_successor_does_not_wait_for_ever(plain_group):
     begun = time.monotonic()
     assert old.stop() == 0
     assert time.monotonic() - begun < 10
-    assert "nobody has taken this master's place" in old.log
+    assert "no replica took over from this master" in old.log
     for replica in replicas:
         replica.signal(signal.SIGCONT)
 
@@ -335,7 +335,7 @@ def test_the_loss_report_accounts_for_acknowledged_writes_that_were_lost(folder)
         of_it = (count - kept) * len(megabyte)
         assert of_it <= lost_bytes < of_it + 100_000, (kept, info)
         eventually(lambda: old.info("replication")["master_link_status"] == "up", "it to follow")
-        assert f"{lost_bytes} bytes that were executed here were not taken over" in old.log
+        assert f"{lost_bytes} bytes of unreplicated writes" in old.log
         report = json.loads(group.sentinels[0].call("SENTINEL", "SLOTWARD-STATUS"))
         (takeover,) = report["shards"][0]["takeovers"]
         assert takeover["lost_bytes"] == takeover["end"] - takeover["taken"] == lost_bytes
@@ -384,7 +384,7 @@ def test_a_second_signal_hurries(plain_group):
         eventually(lambda: "scheduling shutdown" in old.log, "the stop to begin")
         old.signal(signal.SIGINT)
         assert old.process.wait(harness.DEADLINE_S) == 0
-        assert "waiting for nobody" in old.log
+        assert "no longer waiting for replicas" in old.log
     finally:
         for replica in plain_group.nodes:
             if replica is not old:

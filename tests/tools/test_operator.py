@@ -149,7 +149,7 @@ def test_a_shard_that_has_lost_all_folders_is_not_waited_for(layout):  # noqa: F
     loses_folders(layout["data"], *lost)
     for _ in range(2):
         status, _, err = run_binary("cluster", "up", *layout["arguments"])
-        assert status == 1 and f"{HOST}:{lost[0]} has lost its folder, and no replica has the keys" in err, err
+        assert status == 1 and f"{HOST}:{lost[0]} has lost its data directory, and no replica has the keys" in err, err
 
 
 def test_a_node_leaves_nothing_behind_and_may_leave_twice(small):

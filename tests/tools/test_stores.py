@@ -37,7 +37,7 @@ def test_every_store_takes_a_backup_and_gives_it_back(dialect, source, folder, s
         slotward("backup", *place, "--cluster", source.address, environment=environment)
         assert store.joined == 3 and not store.parts, "parts were joined, and no upload is left open"
         assert store.lost == 1, "the answer that they were is lost, and the backup stands"
-        assert "b: whole" in slotward("check", "backup", *place, environment=environment)
+        assert "b: intact" in slotward("check", "backup", *place, environment=environment)
         slotward("restore", *place, "--folders", new, environment=environment)
         assert store.refused == 0
     restored = start_node("--dir", new, "--enable-debug-command", "yes")

@@ -1,21 +1,21 @@
-//! Which channels may be published to and listened to.
+//! Channel permissions for publishing and subscribing.
 
 use crate::pattern::Pattern;
 use crate::{RuleError, is_space};
 
-/// Patterns of channels.
+/// Allowed channel patterns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ChannelRules {
     /// Every channel.
     All,
-    /// Those that match one of these.
+    /// Channels that match one of these patterns.
     Some(Vec<Pattern>),
 }
 
 impl ChannelRules {
     pub(crate) const NONE: ChannelRules = ChannelRules::Some(Vec::new());
 
-    /// Adds what follows `&` in a rule.
+    /// Adds the pattern of a `&pattern` rule.
     pub(crate) fn add(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
         let ChannelRules::Some(patterns) = self else { return Err(RuleError::AfterAllChannels) };
         if pattern.iter().copied().any(is_space) {
@@ -27,8 +27,8 @@ impl ChannelRules {
         Ok(())
     }
 
-    /// Whether a channel is allowed. A pattern that somebody listens to is allowed only if it is the
-    /// same as one of the rules: what it matches cannot be told.
+    /// Whether a channel is allowed. A pattern subscription must equal one of the rules literally,
+    /// because the channels it will match are unknown.
     pub(crate) fn allow(&self, channel: &[u8], is_pattern: bool) -> bool {
         match self {
             ChannelRules::All => true,
@@ -39,7 +39,7 @@ impl ChannelRules {
         }
     }
 
-    /// The rules as words, each followed by a blank.
+    /// Appends the rules, each followed by a space.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         match self {
             ChannelRules::All => out.extend(b"&* "),

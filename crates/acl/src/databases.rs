@@ -1,21 +1,21 @@
-//! Which databases may be used.
+//! Database permissions.
 
 use slotward_commands::{CommandId, Databases, Flags, Registry, parse_integer};
 use slotward_resp::Args;
 
 use crate::{Asked, RuleError};
 
-/// Numbers of databases.
+/// Allowed databases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DatabaseRules {
     /// Every database.
     All,
-    /// These, ascending.
+    /// Database indexes in ascending order.
     Some(Vec<u16>),
 }
 
 impl DatabaseRules {
-    /// Reads what follows `db=`: numbers between commas. They take the place of what there was.
+    /// Parses the comma-separated list after `db=`. It replaces any earlier list.
     pub(crate) fn parse(list: &[u8]) -> Result<DatabaseRules, RuleError> {
         let mut numbers = Vec::new();
         for word in list.split(|byte| *byte == b',') {
@@ -63,7 +63,7 @@ impl DatabaseRules {
         }
     }
 
-    /// The rules as words, each followed by a blank; nothing where all are allowed.
+    /// Appends the rules, each followed by a space. Appends nothing if all databases are allowed.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         match self {
             DatabaseRules::All => {}
@@ -83,7 +83,7 @@ fn is_about_data(registry: &Registry, id: CommandId) -> bool {
         || command.keys.iter().any(|keys| !keys.access.has(slotward_commands::Access::NOT_KEY))
 }
 
-/// The database that an argument names. What names none the command will refuse itself.
+/// Parses an argument as a database index. The command itself rejects invalid ones.
 fn number(argv: Args<'_>, index: usize) -> Option<u16> {
     argv.get(index).and_then(parse_integer).and_then(|number| u16::try_from(number).ok())
 }

@@ -1,27 +1,27 @@
-//! What can be wrong with rules.
+//! ACL rule errors.
 
 /// Why a rule was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// The rule is none.
+    /// Malformed rule.
     #[error("Syntax error")]
     Syntax,
     /// No command or category has this name.
     #[error("Unknown command or category name in ACL")]
     Unknown,
-    /// A pattern of keys after all keys were allowed.
+    /// A key pattern follows `allkeys`.
     #[error(
         "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have \
          any effect. Try 'resetkeys' to start with an empty list of patterns"
     )]
     AfterAllKeys,
-    /// A pattern of channels after all channels were allowed.
+    /// A channel pattern follows `allchannels`.
     #[error(
         "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not \
          have any effect. Try 'resetchannels' to start with an empty list of channels"
     )]
     AfterAllChannels,
-    /// The password to be removed is not there.
+    /// The password to remove does not exist.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
     /// Not 64 hexadecimal digits in lower case.
@@ -33,7 +33,7 @@ pub enum RuleError {
     /// `+config|get|appendonly`.
     #[error("Allowing first-arg of a subcommand is not supported")]
     ArgOfSubcommand,
-    /// A database that cannot exist.
+    /// The database index is out of range.
     #[error("The provided database ID is out of range")]
     DatabaseOutOfRange,
 }
@@ -41,18 +41,18 @@ pub enum RuleError {
 /// Why a list of users was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UsersError {
-    /// `(` without `)`. What was meant for the rule is given.
+    /// Unmatched `(`. Holds the start of the selector.
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
     Parenthesis(String),
-    /// One of the rules.
+    /// A rule is invalid.
     #[error("Error in ACL SETUSER modifier '{rule}': {error}")]
     Rule {
-        /// As it was given.
+        /// The rule's original text.
         rule: String,
-        /// What is wrong with it.
+        /// The cause.
         error: RuleError,
     },
-    /// A name with blanks, or none.
+    /// The name is empty or contains whitespace.
     #[error("Usernames can't contain spaces or null characters")]
     Name,
     /// Two lines for one user.

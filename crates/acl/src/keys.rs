@@ -1,24 +1,24 @@
-//! Which keys may be read and written.
+//! Key permissions.
 
 use slotward_commands::Access;
 
 use crate::pattern::Pattern;
 use crate::{RuleError, is_space};
 
-/// What may be done to a key.
+/// Read and write permissions on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rights(u8);
 
 impl Rights {
     const NONE: Rights = Rights(0);
-    /// To learn what it holds.
+    /// Permission to read the value.
     pub(crate) const READ: Rights = Rights(1);
-    /// To change it.
+    /// Permission to modify the key.
     pub(crate) const WRITE: Rights = Rights(2);
     pub(crate) const ALL: Rights = Rights(3);
 
-    /// What a command needs that does this to a key. Who may do anything to it, may also ask for facts
-    /// such as its length.
+    /// Returns the permissions that `access` requires. Any permission suffices to read metadata
+    /// such as the length.
     pub(crate) fn for_access(access: Access) -> Rights {
         let reads = access.has(Access::ACCESS);
         let writes = [Access::INSERT, Access::DELETE, Access::UPDATE];
@@ -31,12 +31,12 @@ impl Rights {
     }
 }
 
-/// Patterns of keys, with what may be done to those that match.
+/// Key patterns and the permissions they grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyRules {
-    /// Everything to every key.
+    /// Full access to all keys.
     All,
-    /// What a pattern says.
+    /// Permissions per pattern.
     Some(Vec<(Rights, Pattern)>),
 }
 
@@ -60,7 +60,7 @@ impl KeyRules {
         Ok(())
     }
 
-    /// Whether this much may be done to a key.
+    /// Whether `needed` is granted on `key`.
     #[inline]
     pub(crate) fn allow(&self, key: &[u8], needed: Rights) -> bool {
         match self {
@@ -71,7 +71,7 @@ impl KeyRules {
         }
     }
 
-    /// Whether this much may be done to every key with a prefix.
+    /// Whether `needed` is granted on every key with this prefix.
     pub(crate) fn allow_prefix(&self, prefix: &[u8], needed: Rights) -> bool {
         match self {
             KeyRules::All => true,
@@ -81,7 +81,7 @@ impl KeyRules {
         }
     }
 
-    /// Whether this much may be done to every key there is.
+    /// Whether `needed` is granted on all keys.
     pub(crate) fn allow_any(&self, needed: Rights) -> bool {
         match self {
             KeyRules::All => true,
@@ -91,7 +91,7 @@ impl KeyRules {
         }
     }
 
-    /// The rules as words, each followed by a blank.
+    /// Appends the rules, each followed by a space.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         match self {
             KeyRules::All => out.extend(b"~* "),
@@ -110,7 +110,7 @@ impl KeyRules {
     }
 }
 
-/// What stands between `%` and `~`, and the pattern.
+/// Parses the permissions between `%` and `~`, and returns them with the pattern.
 fn parse_rights(rest: &[u8]) -> Result<(Rights, &[u8]), RuleError> {
     let mut rights = Rights::NONE;
     for (at, byte) in rest.iter().enumerate() {

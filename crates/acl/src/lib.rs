@@ -1,11 +1,11 @@
-//! Users and what they may do.
+//! Users and access control lists.
 //!
-//! A [`User`] is a name, passwords and sets of permissions, built by the rules of `ACL SETUSER` and
-//! described by the same rules again. [`User::check`] says whether a command with its arguments is
-//! allowed, from the command's row alone. [`Users`] reads and writes whole lists of them; [`Log`]
-//! remembers refusals. Who is connected as whom, files and replies are the server's.
+//! A [`User`] has passwords and permission sets. It is built from `ACL SETUSER` rules and
+//! serializes back to them. [`User::check`] authorizes a command and its arguments using only the
+//! command table. [`Users`] parses and writes user lists, and [`Log`] records denials. Connection
+//! state, file I/O and replies belong to the server.
 //!
-//! **Invariants:** a user's description, read again, is the same user; what no rule allows is refused.
+//! **Invariants:** a user's description round-trips, and access is denied by default.
 
 mod channels;
 mod databases;
@@ -33,36 +33,36 @@ pub use users::{DEFAULT, Users, join_parentheses, valid_name};
 use slotward_commands::{CommandId, Registry};
 use slotward_resp::Args;
 
-/// A command that somebody wants to run.
+/// A command to authorize.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked<'a> {
-    /// All commands.
+    /// The command registry.
     pub registry: &'a Registry,
-    /// Which one.
+    /// The command's ID.
     pub id: CommandId,
-    /// Its arguments, its name first.
+    /// The arguments, starting with the command name.
     pub argv: Args<'a>,
-    /// The database that the connection works in.
+    /// The connection's selected database.
     pub db: u16,
-    /// How many databases there are.
+    /// Number of databases.
     pub databases: u16,
 }
 
-/// Why a command is refused. Of several reasons, for several sets of permissions, the greatest is
-/// told: the one that came closest.
+/// The reason for a denial. With several selectors, the greatest variant is reported, as that
+/// selector came closest to matching.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The command itself is not allowed.
     Command,
-    /// The key at this index is not.
+    /// The key at this argument index is not allowed.
     Key(usize),
-    /// The channel at this index is not.
+    /// The channel at this argument index is not allowed.
     Channel(usize),
-    /// This database is not.
+    /// This database is not allowed.
     Database(u16),
 }
 
-/// Whether a byte may not stand in names, patterns and words of rules: they are written side by side.
+/// Whether a byte separates rules, and so cannot appear in names, patterns or rules.
 fn is_space(byte: u8) -> bool {
     matches!(byte, 0 | 9..=13 | b' ')
 }

@@ -1,18 +1,18 @@
-//! What was refused lately (`ACL LOG`).
+//! Recent denials (`ACL LOG`).
 
 use std::collections::VecDeque;
 
 use slotward_types::UnixMillis;
 
-/// Refusals that are alike count as one if they are no further apart.
+/// Identical denials within this interval share one entry.
 const ALIKE_MS: i64 = 60_000;
-/// How many entries are looked at for one alike.
+/// Number of recent entries searched for an identical denial.
 const COMPARED: usize = 10;
 
-/// In what a refused command stood.
+/// The context in which a command was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Context {
-    /// Nothing.
+    /// Outside transactions and scripts.
     TopLevel,
     /// A transaction.
     Multi,
@@ -31,37 +31,37 @@ impl Context {
     }
 }
 
-/// A refusal.
+/// A denial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What was missing: `command`, `key`, `channel`, `database`, `auth`.
+    /// The failed check: `command`, `key`, `channel`, `database` or `auth`.
     pub reason: &'static str,
-    /// In what the command stood.
+    /// The command's context.
     pub context: Context,
     /// The command, key or channel.
     pub object: Box<[u8]>,
-    /// Who was refused.
+    /// The denied user's name.
     pub user: Box<[u8]>,
 }
 
-/// Refusals that are alike.
+/// A group of identical denials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// What they have in common.
+    /// The denial.
     pub event: Event,
-    /// How many there were.
+    /// Number of occurrences.
     pub count: u64,
-    /// Never used twice.
+    /// Unique entry ID.
     pub id: u64,
-    /// When the first came.
+    /// Time of the first occurrence.
     pub created: UnixMillis,
-    /// When the last came.
+    /// Time of the latest occurrence.
     pub updated: UnixMillis,
-    /// The client of the last.
+    /// Client of the latest occurrence.
     pub client: String,
 }
 
-/// The last refusals, newest first.
+/// Recent denials, newest first.
 #[derive(Debug, Default)]
 pub struct Log {
     entries: VecDeque<LogEntry>,
@@ -69,7 +69,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Enters a refusal, and forgets what is then too much.
+    /// Records a denial and truncates the log to `entries_max` entries.
     pub fn enter(&mut self, now: UnixMillis, event: Event, client: String, entries_max: usize) {
         let alike =
             self.entries.iter().take(COMPARED).position(|known| {
@@ -87,7 +87,7 @@ impl Log {
         self.entries.truncate(entries_max);
     }
 
-    /// Forgets everything.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries.clear();
     }

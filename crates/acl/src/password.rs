@@ -1,4 +1,4 @@
-//! Passwords, of which only hashes are kept.
+//! Password hashes. Cleartext is never stored.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ impl Password {
         Password(Sha256::digest(clear).into())
     }
 
-    /// A hash as people write it: 64 hexadecimal digits in lower case.
+    /// Parses a hash from 64 lowercase hexadecimal digits.
     pub fn from_hex(text: &[u8]) -> Option<Password> {
         let digit = |byte: u8| match byte {
             b'0'..=b'9' => Some(byte - b'0'),
@@ -31,8 +31,7 @@ impl Password {
         Some(Password(hash))
     }
 
-    /// Whether both are the same. Looks at every byte whatever the first difference is, so that time
-    /// tells nothing about it.
+    /// Compares in constant time, so that timing does not reveal where the hashes differ.
     pub fn is(&self, other: &Password) -> bool {
         self.0.iter().zip(other.0).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     }

@@ -1,30 +1,30 @@
-//! Patterns of keys and channels. Most are a prefix and a star, which is compared at once.
+//! Key and channel patterns, with a fast path for the common `prefix*`.
 
 use slotward_types::glob_match;
 
-/// A glob pattern, with what can be told of it before.
+/// A preprocessed glob pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pattern {
     text: Box<[u8]>,
     form: Form,
-    /// What names begin with that match.
+    /// Leading bytes of every matching name.
     head: Head,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// No byte of it means anything but itself.
+    /// Contains no special characters.
     Literal,
-    /// The same, but for a star at its end.
+    /// A literal followed by `*`.
     Prefix,
     Glob,
 }
 
-/// Up to eight bytes that are compared at once.
+/// Up to eight bytes, compared as one word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Head {
     bytes: u64,
-    /// Those of them that count.
+    /// Mask of the significant bytes.
     mask: u64,
 }
 
@@ -57,7 +57,7 @@ impl Pattern {
         Pattern { text: text.into(), form, head }
     }
 
-    /// As it was written.
+    /// The original pattern text.
     pub(crate) fn text(&self) -> &[u8] {
         &self.text
     }

@@ -18,7 +18,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// None, but for what a new user has by default.
+    /// Creates the default permissions of a new user.
     pub(crate) fn new(registry: &Registry, defaults: Defaults) -> Permissions {
         Permissions {
             commands: CommandRules::new(registry, false),
@@ -28,7 +28,7 @@ impl Permissions {
         }
     }
 
-    /// Follows one rule.
+    /// Applies one rule.
     pub(crate) fn apply(&mut self, registry: &Registry, rule: &[u8]) -> Result<(), RuleError> {
         let word = rule.to_ascii_lowercase();
         match word.as_slice() {
@@ -50,7 +50,7 @@ impl Permissions {
         Ok(())
     }
 
-    /// Whether nothing needs to be asked of them.
+    /// Whether everything is allowed, so checks can be skipped.
     pub(crate) fn are_all(&self, registry: &Registry) -> bool {
         self.keys == KeyRules::All
             && self.channels == ChannelRules::All
@@ -61,7 +61,7 @@ impl Permissions {
     /// Whether a command is allowed with its arguments.
     pub(crate) fn check(&self, asked: &Asked<'_>) -> Result<(), Denied> {
         let command = asked.registry.command(asked.id);
-        // Who may not say who he is could never say anything.
+        // Authentication commands are always allowed; otherwise a client could never log in.
         if !command.flags.has(Flags::NO_AUTH) && !self.commands.allow(asked.id, asked.argv) {
             return Err(Denied::Command);
         }
@@ -81,7 +81,7 @@ impl Permissions {
 
     fn check_keys(&self, asked: &Asked<'_>) -> Result<(), Denied> {
         let Asked { registry, id, argv, .. } = *asked;
-        // Most commands have one key, always at the same place.
+        // Fast path: most commands have one key at a fixed index.
         if let (KeyShape::One(index), [keys]) = (registry.key_shape(id), registry.command(id).keys)
             && !keys.access.has(Access::NOT_KEY)
         {
@@ -96,8 +96,8 @@ impl Permissions {
             }
             let needed = Rights::for_access(registry.access_of(id, keys, argv));
             let mut denied = None;
-            // Where arguments do not name keys as they should, those that were found count; the command
-            // will not touch any other.
+            // With malformed arguments, only the located keys are checked. The command touches no
+            // others.
             keys.locate(argv, &mut |index| {
                 if denied.is_none() && !self.keys.allow(&argv[index], needed) {
                     denied = Some(index);
@@ -137,29 +137,29 @@ impl Permissions {
         self.keys.allow_any(Rights::READ)
     }
 
-    /// Whether listening to a channel or pattern is allowed.
+    /// Whether subscribing to a channel or pattern is allowed.
     pub(crate) fn allow_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.channels.allow(channel, is_pattern)
     }
 
-    /// The rules for commands, as words.
+    /// The command rules as text.
     pub fn commands(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.commands.describe(&mut out);
         out
     }
 
-    /// The rules for keys, as words.
+    /// The key rules as text.
     pub fn keys(&self) -> Vec<u8> {
         words(|out| self.keys.describe(out))
     }
 
-    /// The rules for channels, as words.
+    /// The channel rules as text.
     pub fn channels(&self) -> Vec<u8> {
         words(|out| self.channels.describe(out))
     }
 
-    /// The rules for databases, as words; none where all are allowed.
+    /// The database rules as text; empty if all are allowed.
     pub fn databases(&self) -> Vec<u8> {
         words(|out| self.databases.describe(out))
     }

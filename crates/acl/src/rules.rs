@@ -1,4 +1,4 @@
-//! Which commands may be run: a bitmap, and the rules that made it.
+//! Command permissions: a bitmap and the rules that produced it.
 
 use slotward_commands::{CommandId, Registry, category};
 use slotward_resp::Args;
@@ -10,16 +10,16 @@ use crate::{RuleError, is_space};
 pub(crate) struct CommandRules {
     /// A bit for every command of the registry.
     allowed: Box<[u64]>,
-    /// It began with everything, and rules took away; else rules gave.
+    /// Whether the rules start from `+@all` rather than `-@all`.
     began_with_all: bool,
-    /// What was said since, in order, in lower case: whether it gives, and a command or `@category`.
+    /// Subsequent rules in order: allow or deny, and a lowercase command or `@category`.
     said: Vec<(bool, Box<str>)>,
     /// Commands that are allowed with these first arguments only.
     first_args: Vec<(CommandId, Box<str>)>,
 }
 
 impl CommandRules {
-    /// Everything or nothing.
+    /// Allows all commands or none.
     pub(crate) fn new(registry: &Registry, all: bool) -> CommandRules {
         let words = registry.len().div_ceil(64);
         let mut rules = CommandRules {
@@ -63,7 +63,7 @@ impl CommandRules {
         allowed.any(|(of, word)| *of == id && first.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// Follows a rule: `allow` for `+`, then what stands after the sign.
+    /// Applies a rule. `allow` is true for `+`, and `target` is the text after the sign.
     pub(crate) fn apply(
         &mut self,
         registry: &Registry,
@@ -99,7 +99,8 @@ impl CommandRules {
             self.change(registry, id, allow);
             return Ok(());
         }
-        // No command and no subcommand: a first argument then, which can only be allowed.
+        // Neither a command nor a subcommand, so this is a first-argument rule, which can only
+        // allow.
         let (command, arg) = name.rsplit_once('|').ok_or(RuleError::Unknown)?;
         let id = registry.by_name(command.as_bytes()).ok_or(RuleError::Unknown)?;
         if allow && command.contains('|') {
@@ -113,13 +114,13 @@ impl CommandRules {
         }
         if !self.first_args.iter().any(|(of, known)| *of == id && **known == *arg) {
             self.first_args.push((id, arg.into()));
-            // What was said in another order is the same.
+            // Sort so that equality does not depend on rule order.
             self.first_args.sort_unstable();
         }
         Ok(())
     }
 
-    /// A command, and with a container all that is in it.
+    /// Allows or denies a command and all its subcommands.
     fn change(&mut self, registry: &Registry, id: CommandId, allow: bool) {
         self.set(id, allow);
         self.first_args.retain(|(of, _)| *of != id);
@@ -133,7 +134,7 @@ impl CommandRules {
             .for_each(|id| self.change(registry, id, allow));
     }
 
-    /// Keeps what was said. Of what is said again, or of a part of it, only the last counts.
+    /// Records a rule, replacing earlier rules for the same target or its subcommands.
     fn remember(&mut self, allow: bool, what: String) {
         self.said.retain(|(_, known)| {
             let rest = known.strip_prefix(what.as_str());
@@ -142,7 +143,7 @@ impl CommandRules {
         self.said.push((allow, what.into()));
     }
 
-    /// The rules as words, with blanks between them.
+    /// Appends the rules, separated by spaces.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         out.extend(if self.began_with_all { b"+@all" } else { b"-@all" });
         for (allow, what) in &self.said {

@@ -1,5 +1,5 @@
-//! What can be said of commands before their arguments are known. It answers for most of them with a look at
-//! their keys.
+//! Precomputed per-command verdicts. Most commands can then be authorized by checking only their
+//! keys.
 
 use slotward_commands::{Access, Channels, CommandId, Flags, KeyShape, Registry};
 use slotward_resp::Args;
@@ -8,25 +8,27 @@ use crate::databases::DatabaseRules;
 use crate::keys::{KeyRules, Rights};
 use crate::permissions::Permissions;
 
-/// Commands that a user surely may run. What is not known here, [`User::check`](crate::User::check) knows.
+/// Fast path for authorization. Undecided commands fall back to
+/// [`User::check`](crate::User::check).
 #[derive(Debug)]
 pub struct Shortcuts {
-    /// By command.
+    /// Indexed by command ID.
     verdicts: Box<[Verdict]>,
     keys: KeyRules,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// It depends, or is refused.
+    /// Needs the full check.
     Unknown,
     /// Allowed, whatever its arguments are.
     Allowed,
-    /// Allowed if this much may be done to the keys.
+    /// Allowed if the user has these permissions on the keys.
     OnKeys(Places, Rights),
 }
 
-/// Where the keys stand: every `step`th argument from `first` to `last` (if negative, counted from the end).
+/// Key positions: every `step`th argument from `first` to `last` (counted from the end if
+/// negative).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Places {
     first: u8,
@@ -56,19 +58,19 @@ impl Places {
 }
 
 impl Shortcuts {
-    /// Those of a user with these permissions.
+    /// Precomputes the verdicts for a user's selectors.
     pub(crate) fn new(registry: &Registry, permissions: &[Permissions]) -> Shortcuts {
         match permissions {
             [only] => Shortcuts {
                 verdicts: registry.ids().map(|id| verdict(registry, only, id)).collect(),
                 keys: only.keys.clone(),
             },
-            // Which of them allows a command depends on its arguments.
+            // With several selectors, the one that applies depends on the arguments.
             _ => Shortcuts { verdicts: Box::default(), keys: KeyRules::NONE },
         }
     }
 
-    /// Whether the command is surely allowed with these arguments.
+    /// Whether the fast path allows the command. `false` means undecided.
     #[inline]
     pub fn allow(&self, id: CommandId, argv: Args<'_>) -> bool {
         match self.verdicts.get(id.index()) {

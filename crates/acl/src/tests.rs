@@ -1,4 +1,4 @@
-//! Rules, one by one and at random.
+//! Unit and property tests of ACL rules.
 
 use proptest::prelude::*;
 use slotward_commands::{
@@ -12,7 +12,7 @@ use crate::{Asked, Context, Defaults, Denied, Event, Log, User, Users, join_pare
 const NODE: Command =
     Command { arity: Arity::AtLeast(1), run: Run::Node, group: Group::Server, ..Command::BLANK };
 
-/// Some commands of a node, as the server has them.
+/// A registry with stubs of some server commands.
 static ROWS: &[Command] = &[
     Command {
         name: "config",
@@ -278,7 +278,7 @@ fn refusals_that_are_alike_count_as_one() {
     assert_eq!(log.entries().len(), 3);
 }
 
-/// Rules, most of them good.
+/// Generates mostly valid rules.
 fn any_rule() -> impl Strategy<Value = String> {
     let plain = prop::sample::select(vec![
         "on",
@@ -333,7 +333,7 @@ fn any_rule() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Of every command that there is; `check` compares both ways of asking.
+    /// Covers all commands; `check` compares the fast path with the full check.
     #[test]
     fn what_is_allowed_at_a_glance_is_allowed(
         rules in prop::collection::vec(any_rule(), 0..10),
@@ -346,7 +346,7 @@ proptest! {
         let defaults = Defaults::default();
         let mut user = User::new(&registry, defaults);
         for rule in &rules {
-            // Some are none.
+            // Some rules are invalid.
             let _refused = user.apply(&registry, defaults, rule.as_bytes());
         }
         for id in registry.ids() {
@@ -354,7 +354,7 @@ proptest! {
             let command = [&[name.as_str()], &words[..]].concat().join(" ");
             let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
             let argv = args.as_args();
-            // Others are refused before anybody asks for rights.
+            // Other commands are rejected before the ACL check.
             if registry.find(argv) == Found::Command(id)
                 && registry.command(id).arity.admits(argv.len())
             {

@@ -1,11 +1,11 @@
-//! A user: how to become one, and what follows.
+//! A user's credentials and permissions.
 
 use slotward_commands::Registry;
 
 use crate::channels::ChannelRules;
 use crate::{Asked, Denied, Password, Permissions, RuleError, Shortcuts, is_space};
 
-/// What new users may do without any rule.
+/// Default permissions of new users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Defaults {
     /// All channels (`acl-pubsub-default allchannels`).
@@ -25,14 +25,14 @@ pub struct User {
     any_password: bool,
     checks_payloads: bool,
     passwords: Vec<Password>,
-    /// Never empty; the first is what rules without parentheses change.
+    /// Never empty. The first is the root selector, changed by rules outside parentheses.
     permissions: Vec<Permissions>,
     /// Whether one of the permissions allows everything.
     unlimited: bool,
 }
 
 impl User {
-    /// One who may do nothing, not even come in.
+    /// Creates a disabled user with no permissions.
     pub fn new(registry: &Registry, defaults: Defaults) -> User {
         User {
             enabled: false,
@@ -44,19 +44,19 @@ impl User {
         }
     }
 
-    /// One who may do everything, and needs no password.
+    /// Creates a user with all permissions and no password.
     pub fn unlimited(registry: &Registry) -> User {
         let mut user = User::new(registry, Defaults::default());
         for rule in ["on", "nopass", "~*", "&*", "+@all"] {
-            user.apply(registry, Defaults::default(), rule.as_bytes()).expect("it is a rule");
+            user.apply(registry, Defaults::default(), rule.as_bytes()).expect("the rule is valid");
         }
         user
     }
 
-    /// Follows one rule of `ACL SETUSER`.
+    /// Applies one `ACL SETUSER` rule.
     ///
     /// # Errors
-    /// When it is none, or has no meaning for this user. The user is as before.
+    /// If the rule is invalid or does not apply to this user. The user is left unchanged.
     pub fn apply(
         &mut self,
         registry: &Registry,
@@ -115,7 +115,7 @@ impl User {
         self.unlimited
     }
 
-    /// Whether somebody with this password may be this user.
+    /// Whether the user is enabled and accepts this password.
     pub fn admits(&self, password: &[u8]) -> bool {
         let given = Password::of(password);
         let known = self.passwords.iter().fold(false, |found, known| found | known.is(&given));
@@ -125,7 +125,7 @@ impl User {
     /// Whether a command is allowed with its arguments.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason for the denial.
     #[inline]
     pub fn check(&self, asked: &Asked<'_>) -> Result<(), Denied> {
         if self.unlimited {
@@ -141,7 +141,7 @@ impl User {
         Err(closest)
     }
 
-    /// What it surely may do, in a form that is asked quickly.
+    /// Precomputes the user's authorization fast path.
     pub fn shortcuts(&self, registry: &Registry) -> Shortcuts {
         Shortcuts::new(registry, &self.permissions)
     }
@@ -163,12 +163,12 @@ impl User {
         self.permissions.iter().any(|one| one.allow_indirect(access) && one.check(asked).is_ok())
     }
 
-    /// Whether it may listen to a channel, or to a pattern of channels.
+    /// Whether the user may subscribe to a channel or pattern.
     pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.permissions.iter().any(|permissions| permissions.allow_channel(channel, is_pattern))
     }
 
-    /// What stands first in its description, in order.
+    /// The user's flags, in the order of its description.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let enabled = if self.enabled { "on" } else { "off" };
         let payloads =
@@ -181,17 +181,17 @@ impl User {
         &self.passwords
     }
 
-    /// What it may do, by the rules outside parentheses.
+    /// The root selector: the rules outside parentheses.
     pub fn permissions(&self) -> &Permissions {
         &self.permissions[0]
     }
 
-    /// What it may do beside that.
+    /// The additional selectors.
     pub fn more_permissions(&self) -> &[Permissions] {
         &self.permissions[1..]
     }
 
-    /// The rules that make a new user this one.
+    /// Returns the rules that recreate this user.
     pub fn describe(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for flag in self.flags() {
@@ -211,7 +211,7 @@ impl User {
     }
 }
 
-/// What follows the sign: `>` and `<` a password, `#` and `!` its hash.
+/// Parses the text after the sign: a password for `>` and `<`, a hash for `#` and `!`.
 fn password_of(rule: &[u8]) -> Result<Password, RuleError> {
     match rule {
         [b'>' | b'<', clear @ ..] => Ok(Password::of(clear)),
@@ -226,7 +226,7 @@ fn in_parentheses(
 ) -> Result<Permissions, RuleError> {
     let mut permissions = Permissions::new(registry, defaults);
     for rule in rules.split(|byte| is_space(*byte)).filter(|rule| !rule.is_empty()) {
-        // Written down again, it would end the parentheses.
+        // When serialized, this rule would close the selector early.
         if rule.ends_with(b")") {
             return Err(RuleError::Syntax);
         }

@@ -1,4 +1,4 @@
-//! Lists of users, as they stand in files.
+//! User lists and the ACL file format.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use slotward_commands::Registry;
 
 use crate::{Defaults, RuleError, User, UsersError, is_space};
 
-/// The user that a connection is before it says who it is.
+/// The user of a connection before it authenticates.
 pub const DEFAULT: &[u8] = b"default";
 
 /// Users by name. There always is one called `default`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Users(BTreeMap<Box<[u8]>, User>);
 
-/// Whether a user may be called this.
+/// Whether `name` is a valid username.
 pub fn valid_name(name: &[u8]) -> bool {
     !name.is_empty() && !name.iter().copied().any(is_space)
 }
 
-/// Puts rules in parentheses that came as several words into one each.
+/// Merges each parenthesized selector that spans several arguments into one rule.
 ///
 /// # Errors
 /// When a parenthesis is not closed.
@@ -53,10 +53,10 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 impl User {
-    /// Follows rules, all or none; those in parentheses may come as several words.
+    /// Returns a copy with all rules applied. A selector may span several arguments.
     ///
     /// # Errors
-    /// What is wrong with the first that is.
+    /// Returns the error of the first invalid rule.
     pub fn changed<'a>(
         &self,
         registry: &Registry,
@@ -73,7 +73,7 @@ impl User {
 }
 
 impl UsersError {
-    /// The same without passwords and hashes, for logs.
+    /// Removes passwords and hashes from the error, for logging.
     #[must_use]
     pub fn redacted(mut self) -> UsersError {
         if let UsersError::Rule { rule, .. } | UsersError::Parenthesis(rule) = &mut self
@@ -86,10 +86,10 @@ impl UsersError {
 }
 
 impl Users {
-    /// Reads users, each as its name and its rules, and `default` if they do not name one so.
+    /// Builds users from names and rules. Adds `default` unless it is among them.
     ///
     /// # Errors
-    /// What is wrong with the first that is.
+    /// Returns the error of the first invalid user.
     pub fn read<'a, W>(
         registry: &Registry,
         defaults: Defaults,
@@ -113,8 +113,9 @@ impl Users {
         Ok(Users(found))
     }
 
-    /// The users that a file has to name which includes others with lines for the `included` ones: the rest. Also the
-    /// names of those who are somebody else by now, or gone: no line of that file could say so, since a user has one.
+    /// Returns the users that a config file must declare, given the `included` users of its include
+    /// files. Also returns the names of included users that were since changed or deleted. The file
+    /// cannot express that, because a user can be declared only once.
     pub fn beside<'a, W>(
         &self,
         registry: &Registry,
@@ -135,11 +136,11 @@ impl Users {
         (others, changed)
     }
 
-    /// Reads the text of a file: lines of `user`, a name and rules, and comments that begin with `#`; `default` if
-    /// none names one so. `file` is what it is called.
+    /// Parses an ACL file: `user NAME RULES` lines and `#` comments. Adds `default` unless it is
+    /// declared. `file` is the name used in errors.
     ///
     /// # Errors
-    /// All that is wrong with it, in one line.
+    /// Returns all errors joined into one line.
     pub fn parse(
         registry: &Registry,
         defaults: Defaults,
@@ -178,8 +179,8 @@ impl Users {
         Ok(Users(found))
     }
 
-    /// Reads a text that was written by another version, and so may know commands that this one does not:
-    /// such rules are left out. A user with any other mistake is `off`. Also how many rules were left out.
+    /// Parses text written by another version, skipping rules for unknown commands. A user with any
+    /// other error is `off`. Also returns the number of skipped rules.
     pub fn of_another_version(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
         let defaults = Defaults::default();
         let mut users = BTreeMap::from([(DEFAULT.into(), default)]);
@@ -208,12 +209,12 @@ impl Users {
         self.0.get(name)
     }
 
-    /// Puts a user in the place of the one called so, if there is one.
+    /// Inserts or replaces a user.
     pub fn insert(&mut self, name: &[u8], user: User) {
         self.0.insert(name.into(), user);
     }
 
-    /// Takes a user out; whether there was one. The default user stays.
+    /// Removes a user and returns whether it existed. The default user cannot be removed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT && self.0.remove(name).is_some()
     }
@@ -229,7 +230,7 @@ impl Users {
         self.0.into_iter()
     }
 
-    /// The text of a file with these users.
+    /// Serializes the users as an ACL file.
     pub fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         for (name, user) in self.iter() {
@@ -251,7 +252,7 @@ impl FromIterator<(Box<[u8]>, User)> for Users {
 }
 
 impl User {
-    /// The line that makes this user, called `name`, in a file.
+    /// Returns the ACL file line for this user under `name`.
     pub fn line(&self, name: &[u8]) -> Vec<u8> {
         [b"user ", name, b" ", &self.describe()].concat()
     }

@@ -1,5 +1,5 @@
-//! Talking to a cluster: the options that every command for operators takes, its shards, and which node of each is asked for
-//! its data.
+//! Cluster access for admin commands: the shared connection options, shard discovery, and the
+//! choice of a source node per shard.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use slotward_types::Slot;
 
 use crate::client::{Client, ClientError, TlsOptions, any_bytes};
 
-/// How long one answer may take.
+/// Default timeout for one reply.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Where these options stand in help texts.
+/// The `--help` heading for these options.
 pub(crate) const HEADING: &str = "Connection";
 
-/// How a cluster is reached: the same options for all commands.
+/// Connection options shared by all commands.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Access {
-    /// Nodes of the cluster; the first that answers names the others
+    /// Seed nodes; the rest of the cluster is discovered from the first that replies
     #[arg(
         long,
         global = true,
@@ -32,7 +32,7 @@ pub(crate) struct Access {
         help_heading = HEADING
     )]
     cluster: Vec<String>,
-    /// The user to log in as; without it, `default`
+    /// The user to log in as; `default` if omitted
     #[arg(long, global = true, value_name = "NAME", value_parser = any_bytes(), help_heading = HEADING)]
     user: Option<String>,
     /// The user's password
@@ -46,7 +46,7 @@ pub(crate) struct Access {
         help_heading = HEADING
     )]
     password: Option<String>,
-    /// Tried where `password` is missing or refused.
+    /// Tried if `password` is missing or rejected.
     #[arg(skip)]
     fallback: Option<String>,
     /// Read at each login, in place of `password`.
@@ -54,7 +54,7 @@ pub(crate) struct Access {
     password_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsOptions,
-    /// All nodes that were there when it was last looked: those that were told may be gone later.
+    /// All nodes from the last discovery, in case the seed nodes go away.
     #[arg(skip)]
     known: Arc<Mutex<Vec<String>>>,
     /// The nodes with slots at the last [`Access::set_members`].
@@ -65,18 +65,18 @@ pub(crate) struct Access {
 /// The nodes that hold the same slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shard {
-    /// The slots, as first and last.
+    /// Inclusive slot ranges.
     pub(crate) slots: Vec<(u16, u16)>,
-    /// Where its master is.
+    /// The master's address.
     pub(crate) master: String,
-    /// Where its replicas are.
+    /// The replicas' addresses.
     pub(crate) replicas: Vec<String>,
 }
 
 /// The shards, in the order of their slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Topology {
-    /// Whether the nodes share slots; if not, there is one shard with all of them.
+    /// Whether cluster mode is enabled. If not, a single shard owns all slots.
     pub(crate) is_cluster: bool,
     /// The shards.
     pub(crate) shards: Vec<Shard>,
@@ -87,19 +87,19 @@ impl Topology {
     pub(crate) fn check_whole(&self) -> anyhow::Result<()> {
         ensure!(
             !self.shards.is_empty(),
-            "it knows no cluster; for a group without slots, name a data node and not a sentinel"
+            "the node reports no cluster; for a group without slots, specify a data node, not a sentinel"
         );
         let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
         let owned: usize = self.shards.iter().flat_map(|shard| &shard.slots).map(count).sum();
         ensure!(
             owned == usize::from(Slot::COUNT),
-            "{owned} of {} slots have a master: the cluster is not whole",
+            "{owned} of {} slots have a master: slot coverage is incomplete",
             Slot::COUNT
         );
         Ok(())
     }
 
-    /// Which slots each master has.
+    /// Returns each master's slot ranges and address.
     pub(crate) fn owners(&self) -> impl Iterator<Item = (&[(u16, u16)], &str)> {
         self.shards.iter().map(|shard| (&shard.slots[..], &shard.master[..]))
     }
@@ -118,54 +118,54 @@ pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Access {
-    /// Whether a cluster was named.
+    /// Whether `--cluster` was given.
     pub(crate) fn is_told(&self) -> bool {
         !self.cluster.is_empty()
     }
 
-    /// Has every connection of this process made as the options say. To be called once.
+    /// Applies the options to all connections of this process. Call once.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         self.tls.apply()
     }
 
-    /// Whether connections are made under TLS.
+    /// Whether connections use TLS.
     pub(crate) fn speaks_tls(&self) -> bool {
         self.tls.is_on()
     }
 
-    /// The same for those who do not wait for their connections.
+    /// The TLS settings for async clients.
     pub(crate) fn security(&self) -> slotward_console::Security {
         crate::client::security()
     }
 
-    /// The nodes that were named.
+    /// The seed nodes from `--cluster`.
     pub(crate) fn named(&self) -> &[String] {
         &self.cluster
     }
 
-    /// Who to be, if that has to be told.
+    /// The user name and password, if configured.
     pub(crate) fn identity(&self) -> (Option<&str>, Option<&str>) {
-        // As for redis-cli, an empty variable is none.
+        // As in redis-cli, an empty variable counts as unset.
         (self.user.as_deref(), self.password.as_deref().filter(|password| !password.is_empty()))
     }
 
-    /// The same cluster, reached through these nodes.
+    /// Returns a copy with these seed nodes.
     pub(crate) fn through(&self, nodes: Vec<String>) -> Access {
         Access { cluster: nodes, known: Arc::default(), members: Arc::default(), ..self.clone() }
     }
 
-    /// The same cluster with another password, if one is given.
+    /// Returns a copy that uses `password`, if given.
     pub(crate) fn with_password(&self, password: Option<&str>) -> Access {
         let password = password.map(str::to_owned).or_else(|| self.password.clone());
         Access { password, ..self.clone() }
     }
 
-    /// The same cluster while the user's password changes to this one.
+    /// Returns a copy with a fallback password, for use during password rotation.
     pub(crate) fn with_fallback(&self, password: Option<&str>) -> Access {
         Access { fallback: password.map(str::to_owned), ..self.clone() }
     }
 
-    /// The same cluster with the password that this file has at the time of each login.
+    /// Returns a copy that rereads the password from this file at each login.
     pub(crate) fn with_password_file(&self, path: Option<&Path>) -> anyhow::Result<Access> {
         let password = path.map(read_secret).transpose()?;
         Ok(Access {
@@ -174,7 +174,7 @@ impl Access {
         })
     }
 
-    /// The same with the password that its file has now.
+    /// Returns a copy with the password file's current contents.
     pub(crate) fn refreshed(&self) -> Access {
         self.with_password(
             self.password_file.as_deref().and_then(|path| read_secret(path).ok()).as_deref(),
@@ -186,7 +186,7 @@ impl Access {
         self.connect_for(address, PATIENCE)
     }
 
-    /// The same, for answers that may take so long.
+    /// Connects to a node with a custom reply timeout.
     pub(crate) fn connect_for(
         &self,
         address: &str,
@@ -197,7 +197,7 @@ impl Access {
         Ok(client)
     }
 
-    /// Logs in, if there is anything to log in with.
+    /// Authenticates if credentials are configured.
     pub(crate) fn log_in(&self, client: &mut Client) -> Result<(), ClientError> {
         let outcome = self.refreshed().send_password(client);
         let Some(fallback) = &self.fallback else { return outcome };
@@ -217,13 +217,13 @@ impl Access {
             (None, None) => return Ok(()),
         };
         match answer {
-            // A variable may hold the password of other servers.
+            // The environment variable may hold a password meant for other servers.
             Err(ClientError::Refused(_, text)) if text.contains("without any password") => Ok(()),
             answer => answer.map(drop),
         }
     }
 
-    /// Connects to the first node that answers.
+    /// Connects to the first reachable node.
     pub(crate) fn any(&self) -> anyhow::Result<(Client, String)> {
         let mut failures = Vec::new();
         let known = self.known.lock().clone();
@@ -233,16 +233,19 @@ impl Access {
                 Err(error) => failures.push(error.to_string()),
             }
         }
-        ensure!(!failures.is_empty(), "which cluster? --cluster HOST:PORT names a node of it");
-        bail!("no node of the cluster answers: {}", failures.join("; "))
+        ensure!(
+            !failures.is_empty(),
+            "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
+        );
+        bail!("no cluster node is reachable: {}", failures.join("; "))
     }
 
-    /// Has [`Access::candidates`] begin with these nodes: a named one may leave the cluster.
+    /// Puts these nodes first in [`Access::candidates`], because a seed node may leave the cluster.
     pub(crate) fn set_members(&self, members: Vec<String>) {
         *self.members.lock() = members;
     }
 
-    /// The nodes to ask for the topology, in order.
+    /// The nodes to query for the topology, in order.
     pub(crate) fn candidates(&self) -> Vec<String> {
         let members = self.members.lock();
         members
@@ -252,7 +255,7 @@ impl Access {
             .collect()
     }
 
-    /// The nodes of a cluster, as the first that answers tells them.
+    /// Returns the cluster's nodes as reported by the first reachable node.
     pub(crate) fn nodes(&self) -> anyhow::Result<Vec<NodeLine>> {
         let (mut client, address) = self.any()?;
         let lines = told_by(&address, &client.text(&["CLUSTER", "NODES"])?);
@@ -260,7 +263,7 @@ impl Access {
         Ok(lines)
     }
 
-    /// Where all nodes are that are up.
+    /// Returns the addresses of all live nodes.
     pub(crate) fn seen_nodes(&self) -> anyhow::Result<Vec<String>> {
         let mut topology = self.seen_topology()?;
         if !topology.is_cluster {
@@ -272,14 +275,14 @@ impl Access {
         Ok(shards.flat_map(|shard| [vec![shard.master], shard.replicas].concat()).collect())
     }
 
-    /// Who holds what now. Every slot has a master.
+    /// Returns the current topology. Fails unless every slot has a master.
     pub(crate) fn topology(&self) -> anyhow::Result<Topology> {
         let found = self.seen_topology()?;
         found.check_whole()?;
         Ok(found)
     }
 
-    /// The same, also if slots have no master.
+    /// Returns the current topology, even if some slots have no master.
     pub(crate) fn seen_topology(&self) -> anyhow::Result<Topology> {
         let (mut client, address) = self.any()?;
         let mut found = self.topology_at(&mut client, address)?;
@@ -310,7 +313,8 @@ impl Access {
             Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
                 let mut group = of_group(&address, &info)?;
-                // A node that starts while its group has no master follows none, or has no epoch yet.
+                // A node that starts while its group has no master either has no upstream or no
+                // epoch yet.
                 let has_no_epoch = field(&info, "role") == Some("master")
                     && field(&info, "slotward_repl_log_memory").is_some()
                     && field(&info, "slotward_shard_epoch").is_none();
@@ -332,7 +336,7 @@ impl Access {
         Ok(found)
     }
 
-    /// The replica that has most of the shard's history, or its master if no replica follows it.
+    /// Returns the replica with the highest offset, or the master if no replica is connected.
     pub(crate) fn best_source(&self, shard: &Shard) -> String {
         let mut best = None;
         for address in &shard.replicas {
@@ -349,7 +353,8 @@ impl Access {
     }
 }
 
-/// `CLUSTER NODES` of the node at this address: one that has met nobody does not know it.
+/// Parses `CLUSTER NODES` from the node at `address`. A node without peers does not know its own
+/// address, so it is filled in.
 fn told_by(address: &str, text: &str) -> Vec<NodeLine> {
     let mut lines = cluster_nodes::parse(text);
     for line in lines.iter_mut().filter(|line| line.address.starts_with(':')) {
@@ -386,9 +391,10 @@ fn last_master(client: &mut Client, address: &str) -> Option<String> {
     members[0]["address"].as_str().map(str::to_owned)
 }
 
-/// A master and its replicas, as one of them tells it.
+/// Builds the topology of a master and its replicas from the `INFO` of one of them.
 fn of_group(asked: &str, info: &str) -> anyhow::Result<Topology> {
-    let get = |name| field(info, name).with_context(|| format!("{asked} does not tell its {name}"));
+    let get =
+        |name| field(info, name).with_context(|| format!("{asked} does not report its {name}"));
     let slots = vec![(0, Slot::COUNT - 1)];
     if get("role")? == "slave" {
         let master = format!("{}:{}", get("master_host")?, get("master_port")?);

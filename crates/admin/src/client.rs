@@ -11,47 +11,47 @@ use slotward_config::text_of;
 use slotward_tls::Tool;
 use slotward_types::host_port;
 
-/// How all servers are spoken to, if not in the clear: said once, by the options of the command.
+/// The process-wide TLS client, if TLS is enabled. Set once from the command-line options.
 static SECURITY: OnceLock<Tool> = OnceLock::new();
 
-/// Reads an option that may be any bytes, such as a password, as [`text_of`] makes text of them.
+/// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| text_of(word.as_bytes()))
 }
 
-/// Where these options stand in help texts.
+/// The `--help` heading for these options.
 const TLS: &str = "TLS";
 
-/// The options of `redis-cli` for TLS.
+/// TLS options, as in `redis-cli`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct TlsOptions {
-    /// Speak TLS with nodes and sentinels
+    /// Connect to nodes and sentinels over TLS
     #[arg(long, global = true, help_heading = TLS)]
     tls: bool,
-    /// File with certificates that are trusted
+    /// File with trusted CA certificates
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     cacert: Option<String>,
-    /// Folder with such files
+    /// Directory with trusted CA certificates
     #[arg(long, global = true, value_name = "FOLDER", help_heading = TLS)]
     cacertdir: Option<String>,
-    /// Certificate to show
+    /// Client certificate
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     cert: Option<String>,
-    /// Its private key
+    /// Private key of the client certificate
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     key: Option<String>,
-    /// Trust any server
+    /// Do not verify server certificates
     #[arg(long, global = true, help_heading = TLS)]
     insecure: bool,
 }
 
 impl TlsOptions {
-    /// Whether TLS is wanted.
+    /// Whether TLS is enabled.
     pub(crate) fn is_on(&self) -> bool {
         self.tls
     }
 
-    /// Has every connection of this process made so.
+    /// Applies the options to all connections of this process.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let text = |option: &Option<String>| option.clone().unwrap_or_default();
         if self.tls {
@@ -62,13 +62,13 @@ impl TlsOptions {
                 key: &text(&self.key),
                 insecure: self.insecure,
             })?;
-            assert!(SECURITY.set(tool).is_ok(), "a command has its options once");
+            assert!(SECURITY.set(tool).is_ok(), "TLS options are applied only once");
         }
         Ok(())
     }
 }
 
-/// How servers are spoken to, for those who do not wait for their connections.
+/// The TLS settings for async clients.
 pub(crate) fn security() -> slotward_console::Security {
     match SECURITY.get() {
         Some(tool) => slotward_console::Security::Tool(tool.clone()),
@@ -76,7 +76,7 @@ pub(crate) fn security() -> slotward_console::Security {
     }
 }
 
-/// Makes of a connection to this address what the options of the command ask for.
+/// Wraps a connection in TLS, if enabled.
 pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
     let host = host_port::host(address);
     Ok(match SECURITY.get() {
@@ -85,7 +85,7 @@ pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<d
     })
 }
 
-/// When the certificate that this address serves expires, in seconds since 1970.
+/// Returns the expiry time of the certificate served at this address, in Unix seconds.
 pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
     let anonymous =
         || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
@@ -94,7 +94,7 @@ pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
     SECURITY.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
 }
 
-/// Connects; replies too must come within `patience`.
+/// Connects. `timeout` also applies to reads and writes.
 pub(crate) fn connect(address: &str, patience: Duration) -> Result<Client, ClientError> {
     let connecting = || {
         let stream = reach(address, patience)?;

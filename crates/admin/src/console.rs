@@ -1,4 +1,4 @@
-//! `slotward console`: a page in a browser that shows a cluster and changes it.
+//! `slotward console`: a web UI for monitoring and managing a cluster.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,19 +13,19 @@ use crate::access::{Access, HEADING};
 use crate::client::any_bytes;
 use crate::cluster::say;
 
-/// Who is asked if nobody is named: what `slotward cluster up` starts.
+/// Default seeds: the processes that `slotward cluster up` starts.
 const DEFAULT: [&str; 2] = ["127.0.0.1:7000", "127.0.0.1:26379"];
 
 /// The options of `console`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
-    /// Where the page is served
+    /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9122")]
     listen: String,
-    /// Another host name by which browsers may call it, such as that of a proxy; may be repeated
+    /// Additional host name that browsers may use, such as a proxy's; may be repeated
     #[arg(long = "host-name", value_name = "NAME")]
     host_names: Vec<String>,
-    /// Serve other machines, too, if the cluster has no password
+    /// Accept remote connections even if the cluster has no password
     #[arg(long)]
     unprotected: bool,
     /// The sentinels' password, if --cluster names sentinels that have one
@@ -38,12 +38,12 @@ pub(crate) struct Options {
         help_heading = HEADING
     )]
     sentinel_pass: Option<String>,
-    /// Serve the page from this folder, for those who write it
+    /// Serve the web assets from this directory, for development
     #[arg(long, value_name = "FOLDER", hide = true)]
     page: Option<PathBuf>,
 }
 
-/// Serves the page until it is interrupted.
+/// Serves the console until interrupted.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     match serve(access, options) {
         Ok(()) => ExitCode::SUCCESS,
@@ -54,7 +54,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     }
 }
 
-/// The user of the options, if it has a password.
+/// Returns the credentials from the options, if a password is set.
 fn login(access: &Access) -> Option<Credentials> {
     let (user, password) = access.identity();
     let password = slotward_config::bytes_of(password?);
@@ -85,7 +85,7 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         say(&format!("The console is at {place}"))?;
         if let Some(entrance) = console.entrance() {
             let user = access.identity().0.unwrap_or("default");
-            say(&format!("Whoever has this address is logged in as {user}:\n{place}{entrance}"))?;
+            say(&format!("Anyone with this URL is logged in as {user}:\n{place}{entrance}"))?;
         }
         let host = host_port::host(&options.listen).to_owned();
         let names = [vec![host], options.host_names.clone()].concat();

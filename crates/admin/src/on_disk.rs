@@ -1,8 +1,8 @@
-//! Having nodes write what they hold to disk, and waiting until it is there.
+//! Triggers persistence on nodes and waits for it to complete.
 //!
-//! A command that puts data into a cluster, or moves them within it, says that it is done when a crash of
-//! everybody would not take them back. What a node is to keep, its settings say: nobody is made to keep
-//! files that does not.
+//! A command that loads or moves data reports success only once the data would survive a crash of
+//! all nodes. Each node's settings are respected: a node without persistence is not made to write
+//! files.
 
 use std::fmt;
 use std::thread;
@@ -16,30 +16,30 @@ use crate::access::{Access, Shard};
 use crate::client::{Client, ClientError};
 use crate::stop;
 
-/// How often is looked whether a node is done.
+/// Interval between completion checks.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// How long an answer may take, and a replica that lags.
+/// Timeout for a reply, and for a lagging replica to catch up.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a node reads when it starts.
+/// The file that a node loads at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keeping {
-    /// The append-only log.
+    /// The AOF.
     Log,
     /// The snapshot file.
     Snapshot,
-    /// Nothing that it writes by itself.
+    /// Persistence is disabled.
     Nothing,
 }
 
-/// What became of it.
+/// The result of persisting a set of shards.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// Nodes that have everything on disk.
     nodes: usize,
-    /// Nodes that save nothing, as their settings say.
+    /// Nodes with persistence disabled.
     without_files: Vec<String>,
-    /// Whose disk may hold older data, and why.
+    /// Warnings about nodes whose disk may hold older data.
     pub(crate) behind: Vec<String>,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Display for Written {
         }
         if !self.without_files.is_empty() {
             lines.push(format!(
-                "Not on disk, as the settings `save` and `appendonly` say: {}.",
+                "Not on disk, because `save` and `appendonly` are off: {}.",
                 self.without_files.join(", ")
             ));
         }
@@ -62,16 +62,16 @@ impl fmt::Display for Written {
     }
 }
 
-/// Has all nodes of these shards write what their masters hold now.
+/// Persists the masters' current data on all nodes of these shards.
 ///
 /// # Errors
-/// When a master cannot. A replica that cannot is named in the result (it gets the data from its master when it
-/// comes back), and so is a node that does not let us ask.
+/// Fails if a master cannot write. A failing replica (which resyncs from its master later) or a
+/// node that rejects the request is only listed in the result.
 pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<Written> {
     write_until(access, shards, None)
 }
 
-/// The same, but a node that is still writing at the deadline has failed.
+/// Like `write`, but a node that is still writing at the deadline has failed.
 pub(crate) fn write_until(
     access: &Access,
     shards: &[Shard],
@@ -110,7 +110,7 @@ fn behind(node: &str, error: &anyhow::Error) -> String {
 }
 
 impl Written {
-    /// Gives back who has succeeded, and notes who has not.
+    /// Returns the node if it succeeded; otherwise records the failure.
     fn sort(
         &mut self,
         is_master: bool,
@@ -126,7 +126,7 @@ impl Written {
     }
 }
 
-/// A node that writes.
+/// A node being persisted.
 struct Node {
     address: String,
     client: Client,
@@ -139,7 +139,7 @@ impl Node {
         Ok(Node { address: address.to_owned(), client, keeping: Keeping::Nothing })
     }
 
-    /// How far its log goes.
+    /// Its replication offset.
     fn offset(&mut self) -> anyhow::Result<u64> {
         let info = self.client.text(&["INFO", "replication"])?;
         let offset = field(&info, "master_repl_offset").and_then(|text| text.parse().ok());
@@ -151,13 +151,14 @@ impl Node {
         let deadline = Instant::now() + PATIENCE;
         while self.offset()? < offset {
             stop::check()?;
-            ensure!(Instant::now() < deadline, "it does not get its master's data");
+            ensure!(Instant::now() < deadline, "it did not catch up with its master");
             thread::sleep(LOOK_AGAIN);
         }
         Ok(())
     }
 
-    /// Has it write. One that is at it already began before the data were there: it is asked again.
+    /// Starts a save. One already in progress may predate the data, so this retries until a new one
+    /// starts.
     fn begin(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         self.keeping = keeping(&mut self.client)?;
         let command = match self.keeping {
@@ -175,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Waits until it has written.
+    /// Waits for the save to finish.
     fn finish(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         let (busy, outcome) = match self.keeping {
             Keeping::Log => {
@@ -197,7 +198,7 @@ impl Node {
     }
 }
 
-/// Fails if the wait for a node's file has to end.
+/// Fails on interruption or once the deadline has passed.
 fn may_wait(deadline: Option<Instant>) -> anyhow::Result<()> {
     stop::check()?;
     ensure!(
@@ -207,7 +208,7 @@ fn may_wait(deadline: Option<Instant>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a node refuses to write because it is writing.
+/// Whether the error means that another save is in progress.
 fn is_busy(text: &str) -> bool {
     text.contains("in progress") || text.contains("child process is active")
 }

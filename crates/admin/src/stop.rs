@@ -1,4 +1,5 @@
-//! Being asked to stop: what was begun is taken back or brought to its end, then the process ends.
+//! Graceful shutdown on signals: work in progress is rolled back or finished before the process
+//! exits.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,19 +9,19 @@ use tokio::signal::unix::{SignalKind, signal};
 
 static STOPPED: AtomicBool = AtomicBool::new(false);
 
-/// Somebody pressed Ctrl-C, or the system wants the process to end.
+/// The process received `SIGINT` or `SIGTERM`.
 #[derive(Debug, thiserror::Error)]
 #[error("it was interrupted")]
 pub(crate) struct Interrupted;
 
-/// Has signals noted from now on, instead of ending the process at once.
+/// Installs signal handlers that request shutdown instead of terminating the process.
 pub(crate) fn listen() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {
         let _inside = runtime.enter();
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
     };
-    // It ends with the process.
+    // The thread runs until the process exits.
     std::thread::spawn(move || {
         runtime.block_on(async {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
@@ -53,17 +54,17 @@ pub(crate) fn listen_with_timeout(timeout: Duration) -> anyhow::Result<()> {
     listen()
 }
 
-/// Whether the process is to end.
+/// Whether shutdown was requested.
 pub(crate) fn is_asked() -> bool {
     STOPPED.load(Ordering::Relaxed)
 }
 
-/// Gives up if the process is to end.
+/// Fails if shutdown was requested.
 pub(crate) fn check() -> Result<(), Interrupted> {
     if is_asked() { Err(Interrupted) } else { Ok(()) }
 }
 
-/// Sleeps, but no longer once the process is to end.
+/// Sleeps, returning early if shutdown is requested.
 pub(crate) fn sleep(time: Duration) {
     let begun = Instant::now();
     while !is_asked() && begun.elapsed() < time {

@@ -19,14 +19,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Opens the connections of gRPC channels.
 #[derive(Debug, Clone, Default)]
 pub struct Connector {
-    /// The certificates, with `tls-cluster yes`.
+    /// The TLS configuration, if `tls-cluster` is on.
     pub tls: Option<Arc<Tls>>,
     /// The keys of this process.
     pub keyring: Arc<Keyring>,
 }
 
 impl Connector {
-    /// Why authentication with this peer fails. `None` if it succeeds, or if the peer is unreachable.
+    /// Returns the authentication error for this peer, or `None` if authentication succeeds or the
+    /// peer is unreachable.
     pub async fn refusal(&self, host: &str, port: u16) -> Option<io::Error> {
         let error = timeout(HANDSHAKE_TIMEOUT, self.connect(host, port)).await.ok()?.err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then_some(error)

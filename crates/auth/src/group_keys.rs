@@ -1,4 +1,4 @@
-//! The keys in the sentinels' log, and how the leader changes them.
+//! The keys in the sentinels' Raft log, and their rotation by the leader.
 //!
 //! ```text
 //! serial 1798371476319
@@ -17,10 +17,11 @@ const CLUSTER_KEYS_MAX: usize = 8;
 const PASSWORDS_MAX: usize = 32;
 const RETIRED_MAX: usize = 256;
 
-/// What all members of a group accept.
+/// The keys that all members of a group accept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupKeys {
-    /// Rises with every change. It follows the clock, so that it also rises across a rebuilt log.
+    /// Increases with every change. Derived from the clock, so that it also increases across a log
+    /// rebuild.
     pub(crate) serial: u64,
     pub(crate) enforced: bool,
     /// Random keys, newest first.
@@ -31,23 +32,24 @@ pub struct GroupKeys {
     pub(crate) retired: Vec<Key>,
 }
 
-/// What the leader knows of all nodes and sentinels.
+/// The leader's view of all nodes and sentinels.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     /// For each member, the serial that it has stored. `None` if it is unreachable or of an older version.
     pub serials: Vec<Option<u64>>,
-    /// Whether the deployment has a password to protect it with.
+    /// Whether the deployment has a password.
     pub have_secret: bool,
     /// The keys that the nodes announce.
     pub passwords: BTreeSet<Key>,
-    /// Those that all running nodes have announced for a while. Only this makes a retired key valid again.
+    /// Keys that all running nodes have announced for a while. Only this makes a retired key valid
+    /// again.
     pub unanimous: BTreeSet<Key>,
     /// Whether a node of every shard has announced its keys.
     pub cover_all_shards: bool,
 }
 
 impl GroupKeys {
-    /// Whether the group has none yet.
+    /// Whether the group has no keys yet.
     pub fn is_empty(&self) -> bool {
         self.cluster.is_empty()
     }
@@ -57,7 +59,8 @@ impl GroupKeys {
         !self.passwords.is_empty()
     }
 
-    /// What the log should hold now. Keys are distributed first, and enforced when every member has stored them.
+    /// Computes the next key set for the log. Keys are distributed first, and enforced once every
+    /// member has stored them.
     #[must_use]
     pub fn next(&self, members: &Members, now_ms: u64) -> GroupKeys {
         let mut next = self.clone();
@@ -95,7 +98,7 @@ impl GroupKeys {
         next
     }
 
-    /// The form in the log and on disk.
+    /// Encodes the keys for the log and the key file.
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("serial {}\n", self.serial);
         for (name, keys) in

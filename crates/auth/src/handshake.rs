@@ -24,12 +24,12 @@ const TOLERATED: u8 = 2;
 const REFUSED: u8 = 3;
 const TAGS_MAX: usize = 64;
 
-/// How a handshake ends for the client.
+/// The client-side result of a handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Both have proved a key.
+    /// Both sides proved a shared key.
     Mutual,
-    /// They share no key, and the server goes on all the same.
+    /// There is no shared key, but the server accepts the connection.
     Tolerated,
     Refused,
     /// The server is of an older version, and the connection is unusable.
@@ -40,7 +40,7 @@ fn client_tags(keys: &[Key], transcript: &[u8]) -> Vec<u8> {
     keys.iter().take(TAGS_MAX).flat_map(|key| key.sign(&[b"client", transcript].concat())).collect()
 }
 
-/// The key that the client has proved, and the server's tag.
+/// Returns the key that the client proved, and the server's tag.
 fn server_tag(keys: &[Key], transcript: &[u8], tags: &[u8]) -> Option<(Key, Vec<u8>)> {
     let tags = &tags[..tags.len().min(TAGS_MAX * BYTES)];
     let key = keys.iter().find(|key| key.has_signed(&[b"client", transcript].concat(), tags))?;
@@ -107,14 +107,15 @@ pub(crate) async fn as_server(
     }
 }
 
-/// Has a node prove its identity on its client port, before it is sent a password or data.
+/// Authenticates a node on its client port before it is sent a password or data.
 ///
-/// The proof covers the node's id, so a process that took over its address cannot have another node answer.
+/// The proof covers the node's id, so a process that took over its address cannot relay the
+/// challenge to another node.
 #[derive(Debug)]
 pub struct Challenge {
     keys: Vec<Key>,
     transcript: Vec<u8>,
-    /// What to send: a nonce and the client's tags.
+    /// The request payload: a nonce and the client's tags.
     pub request: Vec<u8>,
 }
 
@@ -127,13 +128,13 @@ impl Challenge {
         Challenge { keys, transcript, request }
     }
 
-    /// Whether the reply proves it.
+    /// Whether the reply proves the node's identity.
     pub fn is_met_by(&self, reply: &[u8]) -> bool {
         is_server_tag(&self.keys, &self.transcript, reply)
     }
 }
 
-/// The reply to a [`Challenge`], if a member has made it for this node.
+/// Returns the response to a [`Challenge`], if a member issued it for this node.
 pub fn answer_challenge(keyring: &Keyring, own_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
     let (nonce, tags) = request.split_at_checked(BYTES)?;
     server_tag(&keyring.keys(), &[b"node", nonce, own_id].concat(), tags).map(|(_, tag)| tag)

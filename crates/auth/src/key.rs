@@ -8,7 +8,8 @@ use ring::{hmac, pbkdf2};
 
 /// The length of a key, a nonce and a tag.
 pub(crate) const BYTES: usize = 32;
-/// Both are part of the protocol. The salt is fixed, since a new member knows nothing of its cluster.
+/// The salt and iteration count are part of the protocol. The salt is fixed, since a new member
+/// knows nothing about its cluster.
 const SALT: &[u8] = b"slotward member authentication 1";
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 
@@ -17,7 +18,7 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero")
 pub struct Key(pub [u8; BYTES]);
 
 impl Key {
-    /// Derives it with PBKDF2, which takes tens of milliseconds.
+    /// Derives a key with PBKDF2, which takes tens of milliseconds.
     pub(crate) fn from_password(password: &[u8]) -> Key {
         let mut key = [0; BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, SALT, password, &mut key);
@@ -52,5 +53,5 @@ impl fmt::Debug for Key {
 }
 
 pub(crate) fn random() -> [u8; BYTES] {
-    ring::rand::generate(&SystemRandom::new()).expect("the system has random numbers").expose()
+    ring::rand::generate(&SystemRandom::new()).expect("the system RNG is available").expose()
 }

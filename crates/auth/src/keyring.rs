@@ -1,4 +1,4 @@
-//! The keys of one process: those of its settings, and those of its group.
+//! The keys of one process, from its settings and from its group.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -12,17 +12,17 @@ use crate::key::Key;
 /// The setting `cluster-auth`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Peers must authenticate once the group has decided so.
+    /// Authentication is required once the group enforces it.
     #[default]
     Auto,
-    /// They must from the start.
+    /// Authentication is required from the start.
     Required,
-    /// They need not.
+    /// Authentication is not required.
     Optional,
 }
 
 impl Mode {
-    /// The mode for a value of the setting.
+    /// Parses a value of the setting.
     pub fn named(name: &str) -> Mode {
         match name {
             "required" => Mode::Required,
@@ -32,7 +32,7 @@ impl Mode {
     }
 }
 
-/// What the settings of a process say.
+/// The authentication settings of a process.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// Passwords that prove membership. Empty ones are ignored.
@@ -45,7 +45,7 @@ pub struct Credentials {
     pub protected_mode: bool,
 }
 
-/// What a node reports to its sentinels.
+/// The key state that a node reports to its sentinels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Announcement {
     /// The serial of the group's keys on its disk.
@@ -86,7 +86,7 @@ struct State {
     stored_serial: u64,
 }
 
-/// A node and the sentinel inside it share one.
+/// The keys of a process, shared by a node and its embedded sentinel.
 #[derive(Default)]
 pub struct Keyring {
     state: Mutex<State>,
@@ -98,7 +98,7 @@ impl Keyring {
     /// Reads the group's keys from this file, and stores them there from now on.
     ///
     /// # Errors
-    /// When the file exists and cannot be read: to go on without it would turn authentication off.
+    /// If the file exists but cannot be read: continuing without it would disable authentication.
     pub fn load(&self, path: PathBuf) -> io::Result<()> {
         let unusable = |why: &dyn fmt::Display| {
             let advice = "restore it, or delete it and join again with the cluster's password";
@@ -142,7 +142,8 @@ impl Keyring {
         }
     }
 
-    /// Derives new keys and stores those of the group, in the background. To be called regularly, inside a runtime.
+    /// Derives new keys and persists the group's keys in the background. Call periodically, inside
+    /// a runtime.
     pub fn maintain(self: &Arc<Self>) {
         let state = self.snapshot();
         let is_due = state.own.1.get().is_none() || state.stored_serial != state.group.serial;
@@ -177,7 +178,7 @@ impl Keyring {
         self.state.lock().stored_serial
     }
 
-    /// What to report. `None` while new keys are being derived.
+    /// Returns the key state to report, or `None` while new keys are being derived.
     pub fn announcement(&self) -> Option<Announcement> {
         let State { own, stored_serial, .. } = self.snapshot();
         let keys = own.1.get()?.clone();

@@ -29,13 +29,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Listener {
     security: Connector,
-    /// Protected mode lets these in.
+    /// Hosts that are admitted in protected mode.
     known_hosts: Mutex<BTreeSet<String>>,
     peers: Mutex<Vec<Weak<Peer>>>,
     warned_at: Mutex<Option<Instant>>,
 }
 
-/// The other end of an open connection. Requests have it among their extensions.
+/// The remote end of an open connection. Available in the request extensions.
 #[derive(Debug)]
 pub struct Peer {
     key: Option<Key>,
@@ -72,7 +72,7 @@ impl Listener {
         }
     }
 
-    /// The admitted connections of a socket.
+    /// Returns the stream of admitted connections on `socket`.
     pub fn incoming(
         self: Arc<Self>,
         socket: TcpListener,

@@ -1,5 +1,5 @@
-//! `slotward health`: whether the node or the sentinel that runs here answers. It is found by its command line, and where it
-//! serves by the same settings that it has read.
+//! `slotward health`: checks that the local node or sentinel responds. Finds the process by its
+//! command line, and its address by loading the same settings.
 
 use std::fs;
 use std::path::Path;
@@ -17,29 +17,30 @@ use tokio::net::UnixStream;
 
 use crate::start;
 
-/// An answer is expected within this time.
+/// Timeout for the check.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Where to connect, if the settings do not tell.
+/// Environment variable that overrides the host to connect to.
 const HOST: &str = "HEALTHCHECK_HOST";
 
-/// Errors of servers that are at work. One that wants a password or a certain user has looked at the question; one that
-/// loads its data, follows a master that is away or runs a long script is not ill.
+/// Error codes that count as healthy. A server that demands authentication has processed the
+/// request, and one that is loading, has lost its master or is running a long script is still
+/// alive.
 const ALIVE: &[&str] = &["NOAUTH", "NOPERM", "LOADING", "MASTERDOWN", "BUSY"];
 
-/// What to look at.
+/// The options of `health`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// The process; without it, the first that is a node or a sentinel
+    /// Process ID; defaults to the first node or sentinel found
     pid: Option<u32>,
 }
 
-/// Succeeds if it answers.
+/// Succeeds if the process responds.
 pub(crate) fn run(options: &Options) -> ExitCode {
     match check(options.pid) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             use std::io::Write;
-            // Nobody is left to be told if this fails.
+            // There is nowhere to report a failure to write to stderr.
             let _ = writeln!(std::io::stderr(), "{error:#}");
             ExitCode::FAILURE
         }
@@ -51,10 +52,11 @@ fn check(pid: Option<u32>) -> anyhow::Result<()> {
     let settings = settings_of(role, &arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asking = async { tokio::time::timeout(PATIENCE, ask(&settings)).await };
-    runtime.block_on(asking).context("there is no answer")?
+    runtime.block_on(asking).context("timed out waiting for a reply")?
 }
 
-/// What runs as this process, or as the first that is one of ours: in a container an init process may stand above it.
+/// Returns the role and arguments of this process, or of the first Slotward process: in a
+/// container, PID 1 may be an init process.
 fn find(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
     let mut pids: Vec<u32> = match pid {
         Some(pid) => vec![pid],
@@ -68,13 +70,13 @@ fn find(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let words = command.split(|byte| *byte == 0);
         let mut words: Vec<String> = words.map(text_of).collect();
-        // Each word ends with a zero byte.
+        // Each argument is NUL-terminated.
         words.pop();
         role_of(&words)
     })
 }
 
-/// The program among these words, behind which its own arguments follow.
+/// Finds the program in a command line, and returns its role and arguments.
 fn role_of(words: &[String]) -> Option<(Role, Vec<String>)> {
     words.iter().enumerate().find_map(|(at, word)| {
         let name = Path::new(word).file_name()?.to_str()?;
@@ -89,7 +91,7 @@ fn role_of(words: &[String]) -> Option<(Role, Vec<String>)> {
     })
 }
 
-/// The settings of a process with these arguments. Passwords among them are not needed, nor to be seen.
+/// Loads the settings for these arguments. Passwords are skipped: they are hidden, and not needed.
 fn settings_of(role: Role, arguments: &[String]) -> anyhow::Result<Settings> {
     match parse_command_line(arguments).map_err(anyhow::Error::msg)? {
         CommandLine::Start { file, sentinel, mut directives, .. } => {
@@ -101,11 +103,11 @@ fn settings_of(role: Role, arguments: &[String]) -> anyhow::Result<Settings> {
             let config = start::settings(role, file.as_deref(), false, &directives)?;
             Ok(Settings::clone(config.settings()))
         }
-        _ => bail!("the process only says who it is"),
+        _ => bail!("the process was not started as a server"),
     }
 }
 
-/// Asks where the settings say that clients are served: in the clear, under TLS, or at the Unix socket.
+/// Pings the configured client endpoint: plaintext, TLS or Unix socket.
 async fn ask(settings: &Settings) -> anyhow::Result<()> {
     if settings.own_port() == 0 {
         let path = &settings.unixsocket;
@@ -122,8 +124,8 @@ async fn ask(settings: &Settings) -> anyhow::Result<()> {
     ping(stream.with_context(|| format!("{host}:{port} cannot be reached"))?).await
 }
 
-/// The settings, with the own certificate to show and without a judgement of the server's: whom it convinces is not the
-/// question.
+/// Returns TLS settings that present the node's own certificate and skip server verification, which
+/// is irrelevant to liveness.
 fn trusting(settings: &Settings) -> Settings {
     Settings {
         tls_ca_cert_file: String::new(),
@@ -135,7 +137,7 @@ fn trusting(settings: &Settings) -> Settings {
     }
 }
 
-/// An address of this machine at which a server with this `bind` is reached.
+/// Returns a local address that reaches a server with this `bind` setting.
 fn host_of(bind: &[String]) -> String {
     let has =
         |names: &[&str]| bind.iter().any(|word| names.contains(&word.trim_start_matches('-')));
@@ -151,7 +153,7 @@ fn host_of(bind: &[String]) -> String {
 async fn ping(stream: impl AsyncRead + AsyncWrite + Unpin) -> anyhow::Result<()> {
     match RespClient::new(stream, PATIENCE).ask(&["PING"]).await? {
         Value::Error(text) if !ALIVE.iter().any(|alive| text.starts_with(alive)) => {
-            bail!("the answer is: {text}")
+            bail!("unexpected reply: {text}")
         }
         _ => Ok(()),
     }

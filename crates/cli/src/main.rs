@@ -1,9 +1,9 @@
 //! The `slotward` binary.
 //!
 //! `slotward server` and `slotward sentinel` take the arguments of `redis-server` and
-//! `redis-sentinel`; called by these names the binary is these programs. `slotward cluster` is for
-//! operators. Owns the start of a process (settings, logging, pid file) and nothing of what it
-//! then does.
+//! `redis-sentinel`, and the binary acts as those programs when invoked by their names.
+//! `slotward cluster` is for operators. This crate owns process startup (settings, logging, PID
+//! file), not the servers' behaviour.
 
 mod health;
 mod log;
@@ -22,7 +22,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use slotward_admin as admin;
 use slotward_config::Role;
 
-/// `INFO memory` reads its statistics; its size classes fit our entries (docs/architecture.md).
+/// `INFO memory` reads its statistics; its size classes fit our entries (docs/internals/architecture.md).
 #[cfg(not(feature = "asan"))]
 #[global_allocator]
 static ALLOCATOR: slotward_server::Allocator = slotward_server::Allocator;
@@ -51,25 +51,26 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Start, stop and look at a cluster
+    /// Start, stop, inspect and manage a cluster
     Cluster(Box<admin::ClusterCommand>),
-    /// Keep the data of a whole cluster elsewhere: one moment, or with --follow every second
+    /// Back up a whole cluster, once or continuously with --follow
     Backup(Box<admin::BackupCommand>),
-    /// Fill a cluster of any number of shards, or the folders of one to be started, from a backup
+    /// Restore a backup into a cluster with any number of shards, or into the data directories of a
+    /// new one
     Restore(Box<admin::RestoreCommand>),
-    /// Tell whether the node or sentinel of this container answers; where it serves, its settings say
+    /// Check that the node or sentinel in this container responds at its configured address
     Health(health::Options),
-    /// Look through a file that a node has kept, and say what is wrong with it
+    /// Verify a snapshot, AOF or backup
     Check(Box<admin::CheckCommand>),
-    /// Break a node of a running group under writes and show what clients see of it
+    /// Inject a fault into a running group under write load, and show the effect on clients
     Drill(Box<admin::DrillCommand>),
-    /// Serve a page that shows a cluster in a browser, and changes it
+    /// Serve a web console for monitoring and managing a cluster
     Console(Box<admin::ConsoleCommand>),
-    /// Show all nodes at a glance: load, latencies, memory, lag, and what costs most
+    /// Show a live view of all nodes: load, latency, memory, lag and hot spots
     Top(Box<admin::TopCommand>),
-    /// Print the script with which a shell completes these commands
+    /// Print a shell completion script
     Completions(manual::Completions),
-    /// Write the man pages into a folder
+    /// Write the man pages to a directory
     #[command(hide = true)]
     ManPages(manual::ManPages),
 }
@@ -78,7 +79,7 @@ fn main() -> ExitCode {
     let arguments = match secrets::arguments() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Nobody is left to be told if this fails.
+            // There is nowhere to report a failure to write to stderr.
             let _ = writeln!(std::io::stderr(), "the arguments cannot be read: {error}");
             return ExitCode::FAILURE;
         }

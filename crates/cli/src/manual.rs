@@ -1,5 +1,5 @@
-//! Man pages and shell completions, made of the program's own help. Packages bring them along; who installs by cargo
-//! makes them himself.
+//! Man pages and shell completions, generated from the help texts. Packages ship them; after
+//! `cargo install` users generate their own.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,21 +10,21 @@ use clap_complete::Shell;
 
 use crate::start::say;
 
-/// For which shell.
+/// The options of `completions`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Completions {
     /// The shell
     shell: Shell,
 }
 
-/// Where to.
+/// The options of `man-pages`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManPages {
-    /// An existing folder
+    /// An existing output directory
     folder: PathBuf,
 }
 
-/// Prints the script that has a shell complete our command lines.
+/// Prints the shell completion script.
 pub(crate) fn completions(mut program: clap::Command, options: &Completions) -> ExitCode {
     let mut script = Vec::new();
     let name = program.get_name().to_owned();
@@ -40,7 +40,7 @@ pub(crate) fn man_pages(program: clap::Command, options: &ManPages) -> ExitCode 
 
 fn report(result: anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    // Nobody is left to be told if this fails.
+    // There is nowhere to report a failure to write to stderr.
     let _ = writeln!(std::io::stderr(), "Error: {error:#}");
     ExitCode::FAILURE
 }

@@ -1,4 +1,4 @@
-//! What a process of this binary can be.
+//! The roles in which this binary can run.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use slotward_types::GRPC_PORT_OFFSET;
 use crate::log::set_log_level;
 use crate::supervisor;
 
-/// Runs it until it is stopped. `config_file` is where its settings came from, if from a file.
+/// Runs until stopped. `config_file` is the path of the configuration file, or empty.
 pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Result<()> {
     let supervised = config.settings().supervised;
     match role {
@@ -28,7 +28,7 @@ pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Re
             slotward_server::run(config, config_file, host, || supervisor::ready(supervised))
         }
         Role::Sentinel => {
-            // The names of scripts may be relative to it.
+            // Script paths may be relative to `dir`.
             let dir = &config.settings().dir;
             std::env::set_current_dir(dir).with_context(|| format!("Can't chdir to '{dir}'"))?;
             let file = (!config_file.is_empty()).then(|| PathBuf::from(config_file));
@@ -38,7 +38,7 @@ pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Re
     }
 }
 
-/// Starts a sentinel inside a data node with these settings.
+/// Starts a sentinel embedded in a data node with these settings.
 fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<HostedSentinel> {
     let SentinelSeat { dir, host, port, grpc_port, seeds, on_group, connector } = seat;
     let announced_port = match settings.cluster_announce_bus_port {
@@ -67,7 +67,7 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
     Ok(HostedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
 }
 
-/// The settings of a sentinel in its own words.
+/// Converts the settings to a `SentinelConfig`.
 fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     let settings = &Arc::clone(config.settings());
     let peers: Vec<_> = settings.peers.iter().map(address).collect();
@@ -109,7 +109,7 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     })
 }
 
-/// The settings of which any one, if told, changes the times of the whole group.
+/// Setting any of these explicitly changes the timing of the whole group.
 const TIMING: &[&str] = &[
     "heartbeat-ms",
     "lease-ms",
@@ -119,7 +119,7 @@ const TIMING: &[&str] = &[
     "fencing",
 ];
 
-/// Where others reach the sentinel, if the settings say it.
+/// The sentinel's announced address, if configured.
 fn announced(
     settings: &Settings,
     peers: &[slotward_sentinel::SentinelAddress],
@@ -150,16 +150,16 @@ fn address(setting: &slotward_config::SentinelAddress) -> slotward_sentinel::Sen
     slotward_sentinel::SentinelAddress { host, port: setting.port, grpc_port: setting.grpc_port }
 }
 
-/// `*` is every IPv4 address, `::*` every IPv6 one; those that may be absent (`-`) are left out.
+/// `*` is every IPv4 address and `::*` every IPv6 one. Optional addresses (`-` prefix) are skipped.
 fn bound_addresses(bind: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     bind.iter()
         .filter(|word| !word.starts_with('-'))
         .map(|word| match word.as_str() {
             "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
             "::*" => Ok(Ipv6Addr::UNSPECIFIED.into()),
-            word => {
-                word.parse().with_context(|| format!("'{word}' (option 'bind') is no IP address"))
-            }
+            word => word
+                .parse()
+                .with_context(|| format!("'{word}' (option 'bind') is not an IP address")),
         })
         .collect()
 }

@@ -1,7 +1,7 @@
-//! Passwords among the arguments, which everybody on a machine can read of every process.
+//! Hides passwords in the command line, which every local user can read.
 //!
-//! A process that was given one starts itself anew, under the same process id, with a mark in the place of each. What
-//! really was said it hands over in a file without a name, which is emptied as soon as it was read.
+//! A process that was given one re-executes itself under the same PID with placeholders instead.
+//! The real arguments are passed in a memfd, which is truncated as soon as it has been read.
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -15,17 +15,17 @@ use std::process::Command;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-/// What is shown instead of a password.
+/// The placeholder for a password.
 const HIDDEN: &str = "(hidden)";
-/// Says which process finds its arguments in which descriptor: `PID:DESCRIPTOR`.
+/// Environment variable that locates the real arguments: `PID:DESCRIPTOR`.
 const VARIABLE: &str = "_SLOTWARD_ARGUMENTS";
-/// What the file is called in `/proc`.
+/// The memfd's name in `/proc`.
 const FILE: &str = "slotward-arguments";
 
-/// The arguments of this process, with its name as the first.
+/// Returns this process's real arguments, starting with the program name.
 ///
 /// # Errors
-/// When there are marks in the place of passwords, and nothing tells these.
+/// Fails if the real arguments cannot be read back after the re-exec.
 pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
     let given: Vec<OsString> = std::env::args_os().collect();
     if let Some(descriptor) = handed_over() {
@@ -33,13 +33,14 @@ pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
     }
     if let Some(shown) = hide(&given) {
         let Err(error) = start_anew(&given, &shown);
-        // Nobody is left to be told if this fails.
+        // There is nowhere to report a failure to write to stderr.
         let _ = writeln!(io::stderr(), "a password in the arguments stays visible: {error}");
     }
     Ok(given)
 }
 
-/// The descriptor from which this very process is to read its arguments. Its children have the variable, too.
+/// Returns the path of the descriptor with this process's arguments. Checks the PID, because
+/// children inherit the variable.
 fn handed_over() -> Option<String> {
     let value = std::env::var(VARIABLE).ok()?;
     let (process, descriptor) = value.split_once(':')?;
@@ -53,33 +54,35 @@ fn take_over(descriptor: &str) -> io::Result<Vec<OsString>> {
     let mut file = File::options().read(true).write(true).open(descriptor)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    // The descriptor stays open, and programs that we call have it.
+    // The descriptor stays open and is inherited by child processes.
     file.set_len(0)?;
     let arguments = bytes.split(|byte| *byte == 0).map(|word| OsString::from_vec(word.to_vec()));
     let arguments: Vec<OsString> = arguments.collect();
-    // The system has named the process after the file of the program, which may have been called by another name.
+    // The kernel named the process after the executable, which may have been invoked by another
+    // name.
     let name = Path::new(&arguments[0]).file_name().unwrap_or_default();
     let _unnamed = fs::write("/proc/self/comm", name.as_bytes());
     Ok(arguments)
 }
 
-/// Puts the same program in the place of this process. Returns only if that fails.
+/// Re-executes this program. Returns only on failure.
 fn start_anew(arguments: &[OsString], shown: &[OsString]) -> io::Result<Infallible> {
     let mut file = File::from(memfd_create(FILE, MemfdFlags::empty())?);
     file.write_all(&arguments.join(OsStr::new("\0")).into_vec())?;
-    // What cannot be read back would be lost.
+    // Make sure that the arguments can be read back through `/proc`.
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     let mark = format!("{}:{}", std::process::id(), file.as_raw_fd());
     let mut command = Command::new(std::env::current_exe()?);
     Err(command.arg0(&shown[0]).args(&shown[1..]).env(VARIABLE, mark).exec())
 }
 
-/// The arguments as others may see them, if there is anything to hide.
+/// Returns the redacted arguments, or `None` if there is nothing to hide.
 fn hide(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let serves = is_server(arguments);
     let mut shown = arguments.to_vec();
     let mut has_secrets = false;
-    // How many of the next words are secret, and whether the next one is, whatever it looks like.
+    // The number of following arguments that are secret, and whether the next one is a value even
+    // if it looks like an option.
     let (mut secret, mut is_value) = (0, false);
     for word in shown.iter_mut().skip(1) {
         let text = word.to_string_lossy().into_owned();
@@ -103,7 +106,7 @@ fn hide(arguments: &[OsString]) -> Option<Vec<OsString>> {
             (true, true) => usize::MAX,
             (true, false) => usize::from(value.is_empty()),
         };
-        // `--sentinel` alone is no setting.
+        // A bare `--sentinel` is a flag, not a setting.
         is_value = is_secret && value.is_empty() && name != "sentinel";
         if is_secret && !value.is_empty() {
             *word = format!("--{name}{}{HIDDEN}", &value[..1]).into();

@@ -1,4 +1,4 @@
-//! The start of a data node or a sentinel: settings from all their sources, folder, pid file.
+//! Startup of a data node or sentinel: settings from all sources, data directory, PID file.
 
 use std::ffi::OsString;
 use std::fs;
@@ -30,7 +30,7 @@ pub(crate) fn run(role: Role, arguments: &[OsString]) -> ExitCode {
     match try_run(role, &arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The log may be a file; whoever started the process looks at its standard error.
+            // The log may go to a file, but the caller watches stderr.
             let _ = writeln!(std::io::stderr(), "{error:#}");
             ExitCode::FAILURE
         }
@@ -54,7 +54,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
         return detach(role, arguments);
     }
     log::outlive_hangups()?;
-    // The process changes into its folder.
+    // Make the path absolute before the process changes to its data directory.
     let file = fs::canonicalize(&file).map_or(file, |path| path.display().to_string());
     let config = find_gateway(prepare_folder(role, config)?)?;
     let settings = Arc::clone(config.settings());
@@ -66,7 +66,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     {
         slotward_system::make_private(Path::new(&file));
     }
-    // A data node keeps its own.
+    // A data node manages its own PID file.
     let _pid_file = match role {
         Role::Server => None,
         Role::Sentinel => PidFile::write(&settings.pidfile)
@@ -88,12 +88,12 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
 }
 
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    // A reader that went away (`| head`) is no failure of ours.
+    // A closed pipe (`| head`) is not an error.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())
 }
 
-/// In the form that tools look for: `… v=8.2.3 …`.
+/// The version line, in the format that tools parse: `… v=8.2.3 …`.
 fn version(role: Role) -> String {
     format!(
         "Slotward {} v={REDIS_VERSION} slotward_version={} malloc=jemalloc bits={}",
@@ -111,7 +111,7 @@ fn help(role: Role) -> String {
          \x20      slotward {name} -h | --help\n\n\
          FILE has the syntax of redis.conf, or is YAML if its name ends in .yaml or .yml; - reads\n\
          more of it from the standard input. Environment variables SLOTWARD_OPTION come after the\n\
-         file, options after both. docs/configuration.md lists the options.\n\n\
+         file, options after both. docs/reference/configuration.md lists the options.\n\n\
          Examples:\n\
          \x20 slotward {name} redis.conf --port 7777\n\
          \x20 slotward {name} --port 7777 --maxmemory 1gb\n\
@@ -119,7 +119,7 @@ fn help(role: Role) -> String {
     )
 }
 
-/// The settings of all sources: a file, the standard input, the environment, options.
+/// Loads the settings from all sources: file, standard input, environment and options.
 pub(crate) fn settings(
     role: Role,
     file: Option<&str>,
@@ -146,7 +146,7 @@ pub(crate) fn settings(
     Ok(load(role.defaults(), sources)?)
 }
 
-/// The content of a file, or of all files that a pattern means.
+/// Reads a file, or all files that match a glob pattern.
 fn read_files(path: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
     if !path.contains(['*', '?', '[']) {
         return Ok(vec![(path.to_owned(), read_file(path)?)]);
@@ -156,7 +156,7 @@ fn read_files(path: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
     let folder = folder.unwrap_or(Path::new("."));
     let pattern = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let entries = match fs::read_dir(folder) {
-        // A pattern that means no file is none that fails, as in Redis.
+        // As in Redis, a pattern without matches is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(|error| format!("{}: {error}", folder.display()))?,
     };
@@ -183,22 +183,22 @@ fn read_file(path: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Makes `dir` absolute and sees that it can be written to, if anything is to be kept there.
+/// Makes `dir` absolute, and checks that it is writable if anything will be stored there.
 fn prepare_folder(role: Role, mut config: Config) -> anyhow::Result<Config> {
     let dir = config.settings().dir.clone();
-    let complain = || format!("the folder '{dir}' (option 'dir') cannot be used");
+    let complain = || format!("the directory '{dir}' (option 'dir') cannot be used");
     fs::create_dir_all(&dir).with_context(complain)?;
     let absolute = fs::canonicalize(&dir).with_context(complain)?;
     if role == Role::Sentinel || keeps_something(config.settings()) {
         let probe = absolute.join(format!(".writable-{}", std::process::id()));
         fs::write(&probe, b"").and_then(|()| fs::remove_file(&probe)).with_context(complain)?;
     }
-    let text = absolute.to_str().with_context(|| format!("'{dir}' is no UTF-8 path"))?;
+    let text = absolute.to_str().with_context(|| format!("'{dir}' is not a UTF-8 path"))?;
     config.resolve("dir", text).with_context(complain)?;
     Ok(config)
 }
 
-/// Whether a data node with these settings writes into its folder. A cache need not.
+/// Whether a data node with these settings writes to its data directory. A pure cache does not.
 fn keeps_something(settings: &Settings) -> bool {
     !settings.save.is_empty()
         || settings.appendonly
@@ -206,21 +206,21 @@ fn keeps_something(settings: &Settings) -> bool {
         || !settings.sentinels.is_empty()
 }
 
-/// Puts the addresses of this machine's gateways where `announce-to` names them.
+/// Substitutes this machine's gateway addresses into `announce-to`.
 fn find_gateway(mut config: Config) -> anyhow::Result<Config> {
     let rules = &config.settings().announce_to;
     if !rules.needs_gateway() {
         return Ok(config);
     }
-    // Where there is no such file there is no route either, or none that we can know of.
+    // Without this file, no routes are known.
     let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let rules = rules.with_gateways(&gateways(&routes));
     config.resolve("announce-to", &rules.to_string()).map_err(anyhow::Error::msg)?;
     Ok(config)
 }
 
-/// The routers of the default routes of `/proc/net/route`: lines of interface, destination,
-/// gateway, flags, …, numbers in hexadecimal, addresses as the bytes stand in memory.
+/// Parses the default gateways from `/proc/net/route`. Each line has interface, destination,
+/// gateway, flags, …, with hexadecimal numbers and addresses in native byte order.
 fn gateways(routes: &str) -> Vec<IpAddr> {
     let gateway = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -231,7 +231,7 @@ fn gateways(routes: &str) -> Vec<IpAddr> {
     routes.lines().skip(1).filter_map(gateway).collect()
 }
 
-/// Starts the same again in a process group of its own, without terminal, and returns.
+/// Daemonises by respawning this program in its own process group, without a terminal.
 fn detach(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("finding this program")?;
     Command::new(program)

@@ -1,13 +1,13 @@
-//! What a supervisor is told: systemd's protocol of `sd_notify`, a datagram to a socket whose path is in
-//! the environment.
+//! Readiness notification with systemd's `sd_notify` protocol: a datagram to a socket whose path is
+//! in the environment.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Where systemd listens.
+/// Environment variable with the path of systemd's socket.
 const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// Tells the supervisor that clients are served, if the setting `supervised` says that there is one.
+/// Notifies the supervisor of readiness, if the `supervised` setting enables that.
 pub(crate) fn ready(supervised: &str) {
     if !["auto", "systemd"].contains(&supervised) {
         return;
@@ -15,7 +15,7 @@ pub(crate) fn ready(supervised: &str) {
     match std::env::var(VARIABLE) {
         Ok(path) => {
             if let Err(error) = notify(&path, "READY=1\nSTATUS=Ready to accept connections\n") {
-                tracing::warn!("systemd cannot be told that this process is ready: {error}");
+                tracing::warn!("cannot notify systemd that this process is ready: {error}");
             }
         }
         Err(_) if supervised == "systemd" => tracing::warn!(
@@ -27,7 +27,7 @@ pub(crate) fn ready(supervised: &str) {
 }
 
 fn notify(path: &str, state: &str) -> std::io::Result<()> {
-    // A name that no file has begins with this sign.
+    // A leading `@` denotes an abstract socket.
     let address = match path.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(path)?,

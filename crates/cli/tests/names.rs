@@ -1,4 +1,4 @@
-//! The binary under each of its names. (That this is here also has `cargo test` build the binary itself.)
+//! Tests the binary under each of its names. This file also makes `cargo test` build the binary.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

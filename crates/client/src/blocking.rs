@@ -10,29 +10,29 @@ use slotward_resp::{ReplyDecoder, Value, encode_command};
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody listens there.
+    /// The connection could not be established.
     #[error("{0} cannot be reached: {1}")]
     Unreachable(String, std::io::Error),
     /// The connection broke, or no reply came in time.
     #[error("{0} did not answer: {1}")]
     Broken(String, std::io::Error),
-    /// What answers speaks another protocol.
+    /// The peer does not speak RESP.
     #[error("{0} does not speak the Redis protocol")]
     NotRedis(String),
-    /// It answered with an error.
+    /// The server returned an error reply.
     #[error("{0} answered: {1}")]
     Refused(String, String),
 }
 
-/// Replies beyond this size are not read on.
+/// Maximum size of a reply.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// What servers are spoken to over.
+/// A byte stream to a server.
 pub trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
-/// Connects to the first address of the name that takes a connection within `patience`.
+/// Connects to the first resolved address that accepts within `timeout`.
 pub fn reach(address: &str, patience: Duration) -> std::io::Result<TcpStream> {
     let mut last = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
     for resolved in address.to_socket_addrs()? {
@@ -52,7 +52,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Asks who is at the other end of this stream, called `address` in errors.
+    /// Creates a client on an existing stream. `address` labels it in errors.
     pub fn over(address: &str, stream: Box<dyn Stream>) -> Client {
         let decoder = ReplyDecoder::new(REPLY_BYTES_MAX);
         Client { address: address.to_owned(), stream, decoder }
@@ -64,7 +64,7 @@ impl Client {
         self.call_bytes(&arguments.iter().map(|argument| bytes_of(argument)).collect::<Vec<_>>())
     }
 
-    /// The same for arguments that are bytes.
+    /// Like `call`, with binary arguments.
     pub fn call_bytes(&mut self, arguments: &[impl AsRef<[u8]>]) -> Result<Value, ClientError> {
         let mut request = Vec::new();
         encode_command(&mut request, arguments.iter().map(AsRef::as_ref));
@@ -72,7 +72,7 @@ impl Client {
         self.receive()
     }
 
-    /// Sends encoded commands; each reply is to be [received](Client::receive).
+    /// Sends encoded commands. The caller must [receive](Client::receive) each reply.
     pub fn send(&mut self, commands: &[u8]) -> Result<(), ClientError> {
         let sent = self.stream.write_all(commands);
         sent.map_err(|error| ClientError::Broken(self.address.clone(), error))
@@ -104,7 +104,7 @@ impl Client {
         let mut chunk = [0; 16 << 10];
         let read = loop {
             match self.stream.read(&mut chunk) {
-                // By a signal, whose handler knows what to do.
+                // Interrupted by a signal, which its handler deals with.
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 read => break read,
             }

@@ -2,7 +2,7 @@
 //!
 //! Both work over any stream. The async one can return its stream, for example to a slot move.
 //!
-//! **Invariant:** a server that says nothing, or too much, ends in an error.
+//! **Invariant:** an unresponsive server or an oversized reply results in an error.
 
 pub mod blocking;
 
@@ -14,7 +14,7 @@ use slotward_tls::{Tls, Wire};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Replies to what is asked here are short.
+/// Default maximum reply size. Most requests sent through this client have short replies.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// A connection to a server that speaks RESP.
@@ -26,10 +26,10 @@ pub struct RespClient<S> {
 }
 
 impl RespClient<Wire> {
-    /// Connects within `connecting`, resolving the name anew.
+    /// Resolves the host name and connects within `connect_timeout`.
     ///
     /// # Errors
-    /// When nobody answers, or not as the rules for TLS want it.
+    /// If the connection or the TLS handshake fails or times out.
     pub async fn connect(
         tls: Option<&Tls>,
         (host, port): (&str, u16),
@@ -42,29 +42,31 @@ impl RespClient<Wire> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
-    /// Asks over this stream. Each request has to be taken, and each answered, within `patience`.
+    /// Wraps a stream. `io_timeout` applies separately to sending a request and to receiving its
+    /// reply.
     pub fn new(stream: S, patience: Duration) -> RespClient<S> {
         RespClient { stream, decoder: ReplyDecoder::new(REPLY_BYTES_MAX), patience }
     }
 
-    /// Takes replies of up to so many bytes.
+    /// Sets the maximum reply size, in bytes.
     #[must_use]
     pub fn with_replies_of(mut self, bytes_max: usize) -> RespClient<S> {
         self.decoder = ReplyDecoder::new(bytes_max);
         self
     }
 
-    /// The connection.
+    /// The underlying stream.
     pub fn stream(&self) -> &S {
         &self.stream
     }
 
-    /// Gives the connection back, with what was received beyond the last reply.
+    /// Returns the stream and any bytes received after the last reply.
     pub fn into_parts(self) -> (S, Vec<u8>) {
         (self.stream, self.decoder.into_rest())
     }
 
-    /// Logs in, if there is a password; without a name, as the default user. Gives the server's refusal, if it refuses.
+    /// Sends `AUTH` unless the password is empty. An empty name means the default user. Returns the
+    /// server's error reply, if any.
     ///
     /// # Errors
     /// When the connection breaks.
@@ -80,10 +82,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         Ok(if let Value::Error(text) = reply { Some(text) } else { None })
     }
 
-    /// Asks, and leaves the reply to [`RespClient::read`].
+    /// Sends a request. Read the reply with [`RespClient::read`].
     ///
     /// # Errors
-    /// When the connection breaks, or the server takes nothing for too long.
+    /// If the write fails or times out.
     pub async fn send<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<()> {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, words.iter().map(AsRef::as_ref));
@@ -94,38 +96,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         timeout(self.patience, writing).await?
     }
 
-    /// Asks and waits for the reply.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// When the connection breaks, or no reply comes in time. A refusal is a [`Value::Error`].
+    /// On an I/O error or timeout. An error reply is returned as [`Value::Error`].
     pub async fn ask<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<Value> {
         self.send(words).await?;
         timeout(self.patience, self.read()).await?
     }
 
-    /// Asks for text.
+    /// Sends a request whose reply is a string.
     ///
     /// # Errors
-    /// As [`RespClient::ask`], and with the server's refusal.
+    /// As [`RespClient::request`], and on an error reply.
     pub async fn ask_text<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<String> {
         match self.ask(words).await? {
             Value::Error(text) => Err(io::Error::other(text)),
             reply => reply
                 .as_str()
                 .map(str::to_owned)
-                .ok_or_else(|| io::Error::other("the reply is no text")),
+                .ok_or_else(|| io::Error::other("the reply is not a string")),
         }
     }
 
-    /// The next reply or message. What has arrived is kept if this is given up.
+    /// Reads the next reply or push message. Cancel safe.
     ///
     /// # Errors
-    /// When the connection breaks, or what comes is no reply.
+    /// On an I/O or protocol error.
     pub async fn read(&mut self) -> io::Result<Value> {
         next(&mut self.stream, &mut self.decoder).await
     }
 
-    /// Sends many encoded commands while their replies are read, however many fit into the buffers of either side.
+    /// Pipelines encoded commands. Replies are read concurrently, so the pipeline may exceed the
+    /// socket buffers.
     ///
     /// # Errors
     /// As [`RespClient::read`].
@@ -175,7 +178,7 @@ mod tests {
         runtime.expect("a runtime").block_on(test)
     }
 
-    /// A server that hears `request` and says `answer`.
+    /// A mock server that expects `request` and replies with `answer`.
     async fn serve(stream: &mut DuplexStream, request: &str, answer: &str) {
         let mut heard = vec![0; request.len()];
         stream.read_exact(&mut heard).await.expect("the request");

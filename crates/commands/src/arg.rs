@@ -1,29 +1,29 @@
-//! What a command's arguments are called: for `COMMAND DOCS`, completion and the documentation.
+//! Argument descriptions for `COMMAND DOCS`, completion and the documentation.
 
 /// One argument, or a group of them.
 #[derive(Debug, Clone, Copy)]
 pub struct Arg {
-    /// What people call it.
+    /// Display name.
     pub name: &'static str,
-    /// What it is.
+    /// Argument type.
     pub kind: ArgKind,
-    /// The word that stands before it, or that it is ([`ArgKind::Token`]).
+    /// The token that precedes the argument, or the argument itself for [`ArgKind::Token`].
     pub token: Option<&'static str>,
-    /// The version that first had it, if later than the command.
+    /// The version that introduced it, if later than the command.
     pub since: Option<&'static str>,
     /// Whether it may be left out.
     pub optional: bool,
     /// Whether it may be repeated.
     pub multiple: bool,
-    /// Whether the word before it is repeated with it.
+    /// Whether the token is repeated with each value.
     pub multiple_token: bool,
-    /// Which key specification of the command it belongs to, if it is a key, or names some.
+    /// Index of its key specification, if it is a key or refers to keys.
     pub key_spec: u8,
     /// The members, if it is a group.
     pub args: &'static [Arg],
 }
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ArgKind {
@@ -33,7 +33,7 @@ pub enum ArgKind {
     Key,
     Pattern,
     UnixTime,
-    /// A word that stands for itself.
+    /// A literal token.
     Token,
     /// One of its members.
     OneOf,
@@ -98,63 +98,63 @@ impl Arg {
         Arg::new(name, ArgKind::Pattern, &[])
     }
 
-    /// A moment: seconds or milliseconds since 1970.
+    /// A Unix timestamp in seconds or milliseconds.
     pub const fn unix_time(name: &'static str) -> Arg {
         Arg::new(name, ArgKind::UnixTime, &[])
     }
 
-    /// A word that stands for itself.
+    /// A literal token.
     pub const fn word(name: &'static str, word: &'static str) -> Arg {
         Arg::new(name, ArgKind::Token, &[]).token(word)
     }
 
-    /// One of several.
+    /// A choice between arguments.
     pub const fn one_of(name: &'static str, args: &'static [Arg]) -> Arg {
         Arg::new(name, ArgKind::OneOf, args)
     }
 
-    /// Several that belong together.
+    /// A sequence of arguments.
     pub const fn block(name: &'static str, args: &'static [Arg]) -> Arg {
         Arg::new(name, ArgKind::Block, args)
     }
 
-    /// This word stands before it.
+    /// Sets the preceding token.
     #[must_use]
     pub const fn token(self, word: &'static str) -> Arg {
         Arg { token: Some(word), ..self }
     }
 
-    /// It may be left out.
+    /// Marks the argument as optional.
     #[must_use]
     pub const fn optional(self) -> Arg {
         Arg { optional: true, ..self }
     }
 
-    /// It may be repeated.
+    /// Marks the argument as repeatable.
     #[must_use]
     pub const fn multiple(self) -> Arg {
         Arg { multiple: true, ..self }
     }
 
-    /// It may be repeated together with its word.
+    /// Marks the argument as repeatable together with its token.
     #[must_use]
     pub const fn multiple_token(self) -> Arg {
         Arg { multiple: true, multiple_token: true, ..self }
     }
 
-    /// It came with this version.
+    /// Sets the version that introduced the argument.
     #[must_use]
     pub const fn since(self, version: &'static str) -> Arg {
         Arg { since: Some(version), ..self }
     }
 
-    /// It belongs to this key specification (from 0).
+    /// Sets the zero-based index of the key specification.
     #[must_use]
     pub const fn key_spec(self, index: u8) -> Arg {
         Arg { key_spec: index, ..self }
     }
 
-    /// The fewest arguments on the wire that this can stand for.
+    /// Minimum number of arguments that this takes on the wire.
     pub fn len_min(&self) -> usize {
         if self.optional {
             return 0;

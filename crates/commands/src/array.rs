@@ -1,7 +1,7 @@
-//! The array family: texts at indexes of 64 bits, as Redis 8.8 has them.
+//! Array commands: strings at 64-bit indexes, as in Redis 8.8.
 //!
-//! What Redis's documentation leaves open follows servers and clients that were compared with it;
-//! see docs/compatibility.md.
+//! Behavior that Redis does not document follows servers and clients that were tested against it;
+//! see docs/reference/compatibility.md.
 
 use slotward_keyspace::{Array, ArrayElement};
 use slotward_resp::Reply;
@@ -22,7 +22,7 @@ pub(crate) use rows::COMMANDS;
 const BAD_INDEX: CmdError = CmdError::text("ERR invalid array index");
 const BAD_LIMIT: CmdError = CmdError::text("ERR LIMIT must be positive");
 
-/// A number of 64 bits without sign, in its one canonical form.
+/// Parses a `u64` in canonical form.
 fn parse_unsigned(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 20 || text.len() > 1 && text[0] == b'0' {
         return None;
@@ -48,7 +48,7 @@ impl Call<'_> {
         self.argv.from(at).iter().map(parse_index).collect()
     }
 
-    /// The argument at `at` as the number of things that a reply may have at most.
+    /// Parses the argument at `at` as a positive `LIMIT`.
     fn limit(&self, at: usize) -> Result<u64, CmdError> {
         u64::try_from(self.int(at)?).ok().filter(|limit| *limit > 0).ok_or(BAD_LIMIT)
     }

@@ -1,6 +1,6 @@
-//! What operators did, for the log: which commands stand there ([`Flags::AUDITED`]), as which text, and how many.
+//! Formatting and rate limiting of audit log lines for [`Flags::AUDITED`] commands.
 //!
-//! **Invariant:** what a row calls secret is in no line.
+//! **Invariant:** arguments marked as secret are never logged.
 //!
 //! [`Flags::AUDITED`]: crate::Flags::AUDITED
 
@@ -11,15 +11,15 @@ use slotward_types::UnixMillis;
 
 use crate::registry::{CommandId, Registry};
 
-/// Lines that each command gets a minute: a client that repeats one in a loop does not fill the disk, and does not
-/// hide the others.
+/// Per-command rate limit, so that a client looping on one command can neither fill the disk nor
+/// hide other commands.
 const LINES_PER_MINUTE: u32 = 30;
 const MINUTE_MS: i64 = 60_000;
-/// Bytes of an argument, and arguments, that a line shows.
+/// Maximum bytes per logged argument, and maximum arguments per line.
 const ARG_BYTES_MAX: usize = 100;
 const ARGS_MAX: usize = 16;
 
-/// Counts the lines of each command.
+/// Per-command rate limiter for audit lines.
 #[derive(Debug, Default)]
 pub struct AuditLimit(BTreeMap<CommandId, Minute>);
 
@@ -31,14 +31,14 @@ struct Minute {
 }
 
 impl Minute {
-    /// A clock that was set back ends it, too.
+    /// The window also ends if the clock goes backwards.
     fn is_over(&self, now: UnixMillis) -> bool {
         !(0..MINUTE_MS).contains(&(now.0 - self.began.0))
     }
 }
 
 impl AuditLimit {
-    /// Whether this execution of a command gets a line. If not, it is counted.
+    /// Whether to log this execution. Otherwise it is counted as suppressed.
     pub fn admits(&mut self, id: CommandId, now: UnixMillis) -> bool {
         let new = Minute { began: now, lines: 0, left_out: 0 };
         let minute = self.0.entry(id).or_insert(new);
@@ -54,7 +54,7 @@ impl AuditLimit {
         has_room
     }
 
-    /// How many of which commands got no line in minutes that are over. To be asked now and then.
+    /// Takes the per-command counts of suppressed lines from finished windows. Call periodically.
     pub fn take_left_out(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
         let mut left_out = Vec::new();
         self.0.retain(|id, minute| {
@@ -68,7 +68,7 @@ impl AuditLimit {
     }
 }
 
-/// A command as its line shows it: under its own name, without secrets, shortened.
+/// Formats a command for the audit log: under its canonical name, redacted and truncated.
 pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> String {
     let name = registry.full_name(id);
     let words = name.split('|').count();
@@ -87,7 +87,7 @@ pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> Strin
     text
 }
 
-/// The error of a command as its line shows it. Errors quote arguments, which may be secret.
+/// Formats an error for the audit log. Errors quote arguments, which may be secret.
 pub fn audited_error(registry: &Registry, id: CommandId, argv: Args<'_>, error: &str) -> String {
     match (error.split_once('\''), error.rsplit_once('\'')) {
         (Some((before, rest)), Some((_, after)))

@@ -38,7 +38,7 @@ const WRITE: Arg = Arg::one_of(
     ],
 );
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bitfield",
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 .multiple(),
         ],
         since: "3.2.0",
-        summary: "Reads, sets and adds to integers of any width within a string.",
+        summary: "Reads, sets and increments integers of any width within a string.",
         complexity: "O(1) for each operation.",
         run: Run::Data(bitfield),
         script: "> BITFIELD k SET i8 0 100 GET u4 0\n1) 0\n2) 6\n> BITFIELD k INCRBY i8 0 100\n\
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The form of one integer: how many bits, and whether the highest is a sign.
+/// The width and signedness of an integer field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Form {
     signed: bool,
@@ -90,14 +90,14 @@ struct Form {
     bits: usize,
 }
 
-/// What becomes of a result that does not fit.
+/// Overflow behavior.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overflow {
-    /// Its lowest bits are kept.
+    /// Keep the low bits.
     Wrap,
-    /// It becomes the nearest that fits.
+    /// Clamp to the field's range.
     Saturate,
-    /// The integer stays as it was.
+    /// Leave the field unchanged.
     Fail,
 }
 
@@ -130,7 +130,7 @@ impl Form {
         (1..=most).contains(&bits).then_some(Form { signed, bits })
     }
 
-    /// What the lowest bits of a number mean.
+    /// Interprets the low bits of `raw` as a value of this type.
     fn of_bits(self, raw: u64) -> i64 {
         let unused = 64 - self.bits as u32;
         if self.signed {
@@ -148,7 +148,7 @@ impl Form {
         }
     }
 
-    /// The exact result as it fits, or `None` if it does not and must not be changed.
+    /// Applies the overflow policy to `exact`. Returns `None` on overflow with `FAIL`.
     fn fit(self, exact: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = self.range();
         if (min..=max).contains(&exact) {
@@ -176,13 +176,13 @@ impl Form {
 }
 
 impl Op {
-    /// Does it on the bytes, which are long enough if it writes; the reply, and whether something
-    /// was changed.
+    /// Applies the operation and returns the reply and whether the value changed. For writes,
+    /// `bytes` must be long enough.
     fn apply(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
         let old = self.form.read(bytes, self.at);
         let (exact, returns_old) = match self.act {
             Act::Get => return (Some(old), false),
-            // An unsigned integer takes a negative value as the 64 bits that it is.
+            // An unsigned field reinterprets a negative value as a `u64`.
             Act::Set(value) if !self.form.signed => (i128::from(value as u64), true),
             Act::Set(value) => (i128::from(value), true),
             Act::Add(increment) => (i128::from(old) + i128::from(increment), false),
@@ -192,7 +192,7 @@ impl Op {
         (Some(if returns_old { old } else { new }), new != old)
     }
 
-    /// How many bytes a string has that it may write to.
+    /// Minimum string length for this write.
     fn bytes_needed(&self) -> usize {
         (self.at + self.form.bits).div_ceil(8)
     }
@@ -252,7 +252,7 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
     Ok(ops)
 }
 
-/// `BITFIELD` only reads as long as nothing but `GET` and `OVERFLOW` stands among its operations.
+/// `BITFIELD` is read-only if it has only `GET` and `OVERFLOW` operations.
 fn access_of_bitfield(argv: Args<'_>) -> Access {
     let mut index = 2;
     while let Some(word) = argv.get(index) {

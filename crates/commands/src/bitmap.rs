@@ -22,13 +22,13 @@ const fn bitmap_command(name: &'static str, arity: Arity, flags: Flags) -> Comma
     Command { name, arity, flags, group: Group::Bitmap, ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         since: "2.2.0",
-        summary: "Sets or clears one bit and tells what it was.",
+        summary: "Sets or clears one bit and returns its previous value.",
         run: Run::Data(setbit),
         script: "> SETBIT k 7 1\n0\n> SETBIT k 7 0\n1\n> SETBIT k 100 1\n0\n> STRLEN k\n13\n\
             > SETBIT k -1 1\n(error) ERR bit offset is not an integer or out of range\n\
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("offset")],
         since: "2.2.0",
-        summary: "Tells one bit; those beyond the end are clear.",
+        summary: "Returns one bit. Bits past the end of the string are 0.",
         run: Run::Data(getbit),
         script: "> SET k a\nOK\n> GETBIT k 0\n0\n> GETBIT k 1\n1\n> GETBIT k 99\n0\n\
             > GETBIT absent 0\n0\n> SET n 1\nOK\n> GETBIT n 7\n1\n",
@@ -168,7 +168,7 @@ fn getbit(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// A part of a string, in bits.
+/// A range of a string, in bytes or bits.
 struct Part {
     start: i64,
     end: i64,
@@ -176,7 +176,7 @@ struct Part {
 }
 
 impl Part {
-    /// How many units a string of so many bytes has.
+    /// Converts a length in bytes to the range's unit.
     fn units(&self, len: usize) -> usize {
         if self.in_bits { len * 8 } else { len }
     }
@@ -269,7 +269,7 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn first_bit(bytes: &[u8], wanted: bool, first: usize, last: usize) -> Option<usize> {
-    // Bits that are wanted count as set, and those outside as not set.
+    // Flip so that matching bits are 1, then mask off the bits outside the range.
     let flip = if wanted { 0x00 } else { 0xff };
     let (from, to) = (first / 8, last / 8);
     let mut edge = bytes[from] ^ flip;
@@ -337,19 +337,19 @@ impl BitOp {
         }
     }
 
-    /// Whether the first string is set against all others together.
+    /// Whether the first source is compared with the union of the others.
     fn sets_first_apart(self) -> bool {
         matches!(self, BitOp::Diff | BitOp::Diff1 | BitOp::AndOr)
     }
 }
 
-/// The strings of a `BITOP` as far as they have been read. Shorter ones count as followed by zeros.
+/// Accumulator for `BITOP` sources. Shorter strings are zero-padded.
 struct Combined {
     op: BitOp,
-    /// The first string, where it is set against the others.
+    /// The first source, for operations that treat it separately.
     first: Option<Vec<u8>>,
     result: Option<Vec<u8>>,
-    /// Bits that were set more than once, where that counts.
+    /// Bits set in more than one source, for `ONE`.
     twice: Vec<u8>,
 }
 

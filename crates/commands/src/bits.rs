@@ -1,36 +1,36 @@
 //! Counting and combining the bits of long strings.
 //!
-//! Each function has one body, which is also compiled for processors with wide registers.
+//! Each function has one body, which is also compiled with SIMD target features.
 #![allow(unsafe_code)]
 
 use slotward_types::{prefetch, widened};
 
-/// What is looked at in one go where only whether something is there counts.
+/// Number of bytes scanned between early-exit checks.
 const PIECE: usize = 256;
 
 widened! {
-    /// How many bits are set.
+    /// Counts the set bits.
     pub(crate) fn count(bytes: &[u8]) -> usize = count_plain;
-    /// Where the first byte stands that is another one.
+    /// Returns the index of the first byte that differs from `than`.
     pub(crate) fn first_other(bytes: &[u8], than: u8) -> Option<usize> = first_other_plain;
-    /// Keeps the bits that are set in both, as far as the second goes.
+    /// Computes `all &= bytes` over the length of `bytes`.
     pub(crate) fn and(all: &mut [u8], bytes: &[u8]) = and_plain;
-    /// Sets the bits that the second has set.
+    /// Computes `all |= bytes`.
     pub(crate) fn or(all: &mut [u8], bytes: &[u8]) = or_plain;
-    /// Turns the bits that the second has set.
+    /// Computes `all ^= bytes`.
     pub(crate) fn xor(all: &mut [u8], bytes: &[u8]) = xor_plain;
-    /// Clears the bits that the second has set.
+    /// Computes `all &= !bytes`.
     pub(crate) fn clear(all: &mut [u8], bytes: &[u8]) = clear_plain;
-    /// Turns all bits.
+    /// Flips all bits.
     pub(crate) fn invert(all: &mut [u8]) = invert_plain;
-    /// Sets the bits that both others have set.
+    /// Computes `all |= a & b`.
     pub(crate) fn or_both(all: &mut [u8], a: &[u8], b: &[u8]) = or_both_plain;
 }
 
 #[inline(always)]
 fn count_plain(bytes: &[u8]) -> usize {
     const LINE: usize = 64;
-    /// The processor does not look beyond the end of a page by itself.
+    /// The hardware prefetcher does not cross page boundaries.
     const AHEAD: usize = 4096;
     let (pieces, rest) = bytes.as_chunks::<{ 2 * PIECE }>();
     let mut count = count_few(rest);

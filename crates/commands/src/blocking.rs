@@ -1,15 +1,14 @@
-//! Commands that wait for a key, as their handlers say it.
+//! Handler support for blocking commands.
 //!
-//! A handler never waits. If it finds nothing, it writes the reply of somebody who cannot wait (in a
-//! transaction, in a script) and says with [`Call::wait_for`] what it would wait for. Where the
-//! client can wait, the server takes that reply back, and runs the same handler again, with the same
-//! arguments, as soon as one of the keys holds what is wanted; in the order in which clients came,
-//! under the lock of the slot in which the key changed, before anybody else sees it. If the time
-//! runs out first, the client gets a null array, or [what there is](WaitFor::takes_less).
+//! A handler never blocks. If it finds no data, it writes the non-blocking reply (used in
+//! transactions and scripts) and declares its keys with [`Call::wait_for`]. If the client can
+//! block, the server discards that reply and reruns the handler with the same arguments once a key
+//! is ready. Clients are served in FIFO order under the changed key's slot lock, before any other
+//! command sees the change. On timeout, the client gets a null array or [a partial
+//! result](WaitFor::accepts_partial).
 //!
-//! When the handler runs again, only slots of keys that may be ready are held, and those of keys
-//! that it does not wait for ([`Call::is_held`] tells). What it changes, it propagates in the form
-//! that does not wait.
+//! On a retry, only the slots of possibly ready keys and of keys not blocked on are locked (see
+//! [`Call::is_held`]). Changes are propagated as non-blocking commands.
 
 use std::ops::Range;
 
@@ -21,40 +20,40 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
 
-/// What a call that found nothing waits for.
+/// The condition that a blocked command waits for.
 #[derive(Debug, Clone)]
 pub struct WaitFor {
-    /// Which arguments are the keys.
+    /// Argument indexes of the keys.
     pub keys: Range<usize>,
-    /// What a key has to hold.
+    /// The value that makes a key ready.
     pub wanted: Wanted,
-    /// When to give up; `None` is never.
+    /// The deadline; `None` blocks forever.
     pub until: Option<UnixMillis>,
-    /// What to run then instead of the command as it came (`XREAD` from the end that the stream had
-    /// when it was said). Its keys stand at the same places.
+    /// The command to retry instead of the original, such as `XREAD` with `$` resolved. Its keys
+    /// must be at the same indexes.
     pub again: Option<OwnedArgs>,
-    /// When the time runs out or the key goes, the client gets the reply that the handler has written last.
+    /// On timeout or key deletion, the client gets the handler's latest reply.
     pub takes_less: bool,
 }
 
 impl Call<'_> {
-    /// The call found nothing: it is to be repeated when a key holds a value of this kind.
+    /// Requests a retry once one of the keys holds a value of this kind.
     pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, until: Option<UnixMillis>) {
         let wanted = Wanted::of(kind);
         self.effects.wait_for(WaitFor { keys, wanted, until, again: None, takes_less: false });
     }
 
-    /// Whether the key may be used: always, unless this is a repetition for a client that waits for
-    /// several keys, of which others may be ready.
+    /// Whether the key's slot is locked. Can be false only on a retry for a client blocked on
+    /// several keys.
     #[inline]
     pub(crate) fn is_held(&self, key: &Key<'_>) -> bool {
         self.db.holds(key.slot)
     }
 
-    /// When a timeout in seconds ends, fractions allowed; zero is never.
+    /// Parses a timeout in fractional seconds and returns the deadline. Zero means no deadline.
     ///
     /// # Errors
-    /// When it is no number, negative, or too far away.
+    /// If the timeout is not a number, is negative or is too large.
     pub(crate) fn timeout_seconds(&self, index: usize) -> Result<Option<UnixMillis>, CmdError> {
         let text = self.arg(index);
         let seconds = parse_double(text)
@@ -67,10 +66,10 @@ impl Call<'_> {
         self.timeout_after(millis as i64)
     }
 
-    /// When a timeout in milliseconds ends; zero is never.
+    /// Parses a timeout in milliseconds and returns the deadline. Zero means no deadline.
     ///
     /// # Errors
-    /// When it is no integer, negative, or too far away.
+    /// If the timeout is not an integer, is negative or is too large.
     pub(crate) fn timeout_millis(&self, index: usize) -> Result<Option<UnixMillis>, CmdError> {
         let millis = parse_integer(self.arg(index))
             .ok_or(CmdError::text("ERR timeout is not an integer or out of range"))?;
@@ -91,7 +90,7 @@ impl Call<'_> {
     }
 }
 
-/// Redis reads timeouts with `strtold`, which knows `0x…`.
+/// Redis parses timeouts with `strtold`, which accepts `0x…`.
 fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
     let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X"))?;
     let digits = std::str::from_utf8(digits).ok()?;

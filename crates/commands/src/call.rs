@@ -1,4 +1,4 @@
-//! What a handler is given.
+//! The execution context of a command handler.
 
 use slotward_keyspace::{Db, Key};
 use slotward_resp::{Args, Reply};
@@ -15,21 +15,21 @@ use crate::settings::DataSettings;
 pub struct Call<'a> {
     /// The arguments, the command's name first. Their number fits the command's arity.
     pub argv: Args<'a>,
-    /// The database, of which the slots of the command's keys are held.
+    /// The database, with the slots of the command's keys locked.
     pub db: Db<'a>,
     /// Where the reply is written.
     pub reply: &'a mut Reply,
     /// Randomness; a handler that uses it propagates its result, not itself.
     pub random: &'a mut Random,
-    /// The settings of this moment.
+    /// The current settings.
     pub settings: &'a DataSettings,
-    /// What changed.
+    /// Collects the command's effects.
     pub effects: &'a mut Effects,
-    /// What the connection has prepared for `HIMPORT`.
+    /// The connection's prepared `HIMPORT` fieldsets.
     pub fieldsets: &'a mut Fieldsets,
     /// The first key, if its slot and hash are known already (from prefetching).
     pub first_key: Option<Key<'a>>,
-    /// Checks the rights of the client's user. `None` for replayed commands.
+    /// Checks the permissions of the client's user. `None` for replayed commands.
     pub allows: Option<&'a dyn Fn(Indirect<'_>) -> bool>,
 }
 
@@ -47,7 +47,7 @@ pub enum Indirect<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Fails unless the client's user has the right to this access.
+    /// Fails unless the client's user has permission for this access.
     pub(crate) fn check_access(&self, access: Indirect<'_>) -> Result<(), CmdError> {
         let is_allowed = self.allows.is_none_or(|allows| allows(access));
         if is_allowed {
@@ -57,10 +57,11 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The argument at `index`, which the arity or a check of `argv.len()` has made sure of.
+    /// Returns the argument at `index`. The arity or an `argv.len()` check must guarantee that it
+    /// exists.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `index` is out of bounds.
     #[inline]
     pub fn arg(&self, index: usize) -> &'a [u8] {
         self.argv.get(index).expect("the number of arguments was checked")
@@ -69,7 +70,7 @@ impl<'a> Call<'a> {
     /// The argument at `index` as a key.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `index` is out of bounds.
     #[inline]
     pub fn key(&self, index: usize) -> Key<'a> {
         let bytes = self.arg(index);
@@ -88,7 +89,7 @@ impl<'a> Call<'a> {
     /// The argument at `index` as an integer.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the argument is not an integer.
     pub fn int(&self, index: usize) -> Result<i64, CmdError> {
         parse_integer(self.arg(index)).ok_or(CmdError::NotAnInteger)
     }
@@ -96,18 +97,18 @@ impl<'a> Call<'a> {
     /// The argument at `index` as a double.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the argument is not a float.
     pub fn double(&self, index: usize) -> Result<f64, CmdError> {
         parse_double(self.arg(index)).ok_or(CmdError::NotAFloat)
     }
 
-    /// Whether the argument at `index` is this word (given in upper case), whatever its case.
+    /// Whether the argument at `index` equals the uppercase keyword `word`, ignoring case.
     #[inline]
     pub fn is_word(&self, index: usize, word: &str) -> bool {
         self.arg(index).eq_ignore_ascii_case(word.as_bytes())
     }
 
-    /// A keyspace event of the call's database happened to `key`.
+    /// Emits a keyspace event for `key` in the call's database.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.effects.notify(class, name, self.db.index(), key);

@@ -1,4 +1,4 @@
-//! The row that is a command.
+//! The command table's entry type.
 
 use crate::arg::Arg;
 use crate::call::Call;
@@ -7,53 +7,53 @@ use crate::keys::{Access, Keys};
 use crate::reach::Reach;
 use crate::secrets::Secrets;
 
-/// One command, or one subcommand of a container: everything the system knows of it.
+/// The metadata and handler of a command or subcommand.
 ///
 /// Rows are written as `Command { name: "strlen", …, ..Command::BLANK }`.
 #[derive(Debug, Clone, Copy)]
 pub struct Command {
-    /// In lower case; a subcommand's own word (`encoding`, not `object|encoding`).
+    /// The lowercase name. For a subcommand, only its own part (`encoding`, not `object|encoding`).
     pub name: &'static str,
-    /// How many arguments it takes; a subcommand's count includes both words.
+    /// Number of arguments, including the command and subcommand names.
     pub arity: Arity,
-    /// What may be done with it, when and where.
+    /// Flags that control when and where it may run.
     pub flags: Flags,
-    /// Its family.
+    /// The command group.
     pub group: Group,
-    /// ACL categories beyond those that follow from the flags and the group, without `@`; one with
-    /// a leading `-` is taken away.
+    /// ACL categories in addition to those implied by the flags and group, without `@`. A leading
+    /// `-` removes a category.
     pub categories: &'static [&'static str],
-    /// Where its keys stand among the arguments.
+    /// Key specifications.
     pub keys: &'static [Keys],
-    /// What else it reaches.
+    /// Other resources that it accesses, such as channels and databases.
     pub reach: Reach,
-    /// Which of its arguments others must not see.
+    /// Arguments to redact.
     pub secrets: Secrets,
-    /// What its arguments are called, for people and completion.
+    /// Argument descriptions for documentation and completion.
     pub args: &'static [Arg],
-    /// The version of Redis that first had it.
+    /// The Redis version that introduced it.
     pub since: &'static str,
-    /// One sentence for people.
+    /// One-sentence description.
     pub summary: &'static str,
-    /// How its cost grows.
+    /// Time complexity.
     pub complexity: &'static str,
-    /// Since when and by what it is replaced, if it is.
+    /// Deprecation notice, if any.
     pub deprecated: Option<Deprecated>,
-    /// What changed in which version.
+    /// Changes by version.
     pub history: &'static [(&'static str, &'static str)],
     /// Hints to clients and proxies, in Redis's notation (`request_policy:multi_shard`).
     pub tips: &'static [&'static str],
-    /// The second words it knows, if it is a container.
+    /// The subcommands of a container.
     pub subcommands: &'static [Command],
-    /// Who runs it.
+    /// The handler.
     pub run: Run,
-    /// A dialogue that is documentation and test: lines `> COMMAND`, then the reply as `redis-cli`
-    /// prints it without a terminal's decoration.
+    /// An example session that doubles as a test: `> COMMAND` lines, each followed by the reply as
+    /// `redis-cli` prints it, without terminal decoration.
     pub script: &'static str,
 }
 
 impl Command {
-    /// A row with nothing in it, for the fields that a row leaves out.
+    /// Defaults for the fields that an entry omits.
     pub const BLANK: Command = Command {
         name: "",
         arity: Arity::Exactly(1),
@@ -75,13 +75,13 @@ impl Command {
         script: "",
     };
 
-    /// The row with these hints to clients and proxies.
+    /// Sets the hints to clients and proxies.
     #[must_use]
     pub const fn with_tips(self, tips: &'static [&'static str]) -> Command {
         Command { tips, ..self }
     }
 
-    /// The row of something that operators want to find in the log.
+    /// Marks the command for audit logging.
     #[must_use]
     pub const fn audited(self) -> Command {
         Command { flags: self.flags.and(Flags::AUDITED), ..self }
@@ -93,7 +93,7 @@ impl Command {
         self.flags.has(Flags::WRITE)
     }
 
-    /// Whether any key may be written by it, by its key specifications.
+    /// Whether any of its key specifications allows a write.
     pub fn writes_a_key(&self) -> bool {
         self.keys
             .iter()
@@ -106,7 +106,7 @@ impl Command {
         let flag = |flag, name| self.flags.has(flag).then_some(name);
         let mut found: Vec<&'static str> = [
             flag(Flags::WRITE, "write"),
-            // A script that only reads is still a script: who may read may not thereby run it.
+            // `@read` must not grant scripting, even for read-only scripts.
             flag(Flags::READ, "read").filter(|_| self.group != Group::Scripting),
             if container { None } else { self.group.acl_category() },
             flag(Flags::ADMIN, "admin"),
@@ -162,7 +162,7 @@ pub const CATEGORIES: &[&str] = &[
     "search",
 ];
 
-/// How many arguments a command takes, its name included.
+/// Number of arguments of a command, including its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arity {
     /// This many.
@@ -172,7 +172,7 @@ pub enum Arity {
 }
 
 impl Arity {
-    /// Whether a command of `argc` arguments is complete.
+    /// Whether `argc` satisfies the arity.
     #[inline]
     pub const fn admits(self, argc: usize) -> bool {
         match self {
@@ -189,7 +189,7 @@ impl Arity {
         }
     }
 
-    /// The smallest admitted number.
+    /// Minimum number of arguments.
     pub const fn min(self) -> usize {
         match self {
             Arity::Exactly(count) | Arity::AtLeast(count) => count as usize,
@@ -197,7 +197,7 @@ impl Arity {
     }
 }
 
-/// A set of properties of a command; gates and clients read them.
+/// Command flags, used by pre-execution checks and by clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Flags(u32);
 
@@ -217,15 +217,15 @@ flags! {
     WRITE = 0, "write";
     /// Reads data and changes none.
     READ = 1, "readonly";
-    /// May need more memory; refused when memory is used up.
+    /// May allocate; rejected when out of memory.
     DENYOOM = 2, "denyoom";
-    /// For operators.
+    /// An administrative command.
     ADMIN = 3, "admin";
-    /// About publish and subscribe.
+    /// A Pub/Sub command.
     PUBSUB = 4, "pubsub";
     /// Not allowed in scripts.
     NOSCRIPT = 5, "noscript";
-    /// May make the client wait.
+    /// May block the client.
     BLOCKING = 6, "blocking";
     /// Allowed while a data set is loaded.
     LOADING = 7, "loading";
@@ -249,34 +249,33 @@ flags! {
     NO_ASYNC_LOADING = 17, "no_async_loading";
     /// Not allowed in a transaction.
     NO_MULTI = 18, "no_multi";
-    /// The keys cannot all be told from fixed places.
+    /// Not all keys are at fixed positions.
     MOVABLEKEYS = 19, "movablekeys";
-    /// Belongs to an extension.
+    /// A module command.
     MODULE = 21, "module";
 }
 
 impl Flags {
-    /// No property.
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
-    /// Allowed on connections of any state of the data: `LOADING` and `STALE`.
+    /// Allowed in any state of the data set: `LOADING` and `STALE`.
     pub const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
-    /// What a replica says over its link (`REPLCONF`). Has no name on the wire.
+    /// Sent by replicas over the replication link (`REPLCONF`). Has no name on the wire.
     pub const OF_REPLICAS: Flags = Flags(1 << 24);
     /// Changes whole databases at once (`FLUSHALL`, `SWAPDB`). Has no name on the wire.
     pub const WHOLE_DATABASES: Flags = Flags(1 << 25);
-    /// May need the slots of keys that compaction rules name, if rules lead from one slot to another. Has no
-    /// name on the wire.
+    /// May need to lock additional slots if compaction rules cross slots. Has no name on the wire.
     pub const FOLLOWS_RULES: Flags = Flags(1 << 22);
-    /// Each execution stands in the node's log, with who asked for it. Has no name on the wire.
+    /// Each execution is logged with the calling client. Has no name on the wire.
     pub const AUDITED: Flags = Flags(1 << 23);
-    /// May cause replication although it is no write (`PUBLISH`, scripts). Has no name on the wire.
+    /// May be replicated although it is not a write (`PUBLISH`, scripts). Has no name on the wire.
     pub const MAY_REPLICATE: Flags = Flags(1 << 26);
     /// Touches keys that its arguments do not name. Has no name on the wire.
     pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags(1 << 27);
-    /// Takes constant time with its fewest arguments, like those that are `FAST`, though Redis does not say so of it.
-    /// Has no name on the wire.
+    /// O(1) with its minimum arguments, although Redis does not mark it `FAST`. Has no name on the
+    /// wire.
     pub const BRIEF: Flags = Flags(1 << 28);
-    /// Runs what a transaction has queued (`EXEC`). Has no name on the wire.
+    /// Runs a transaction's queued commands (`EXEC`). Has no name on the wire.
     pub const RUNS_QUEUE: Flags = Flags(1 << 29);
     /// Runs even in RESP2's subscribed mode. Has no name on the wire.
     pub const WHILE_SUBSCRIBED: Flags = Flags(1 << 30);
@@ -284,19 +283,19 @@ impl Flags {
     /// Has no name on the wire.
     pub const NOT_QUEUED: Flags = Flags(1 << 31);
 
-    /// Both sets.
+    /// Returns the union.
     #[must_use]
     pub const fn and(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
-    /// What is in both sets.
+    /// Returns the intersection.
     #[must_use]
     pub const fn common(self, other: Flags) -> Flags {
         Flags(self.0 & other.0)
     }
 
-    /// The set without what is in `other`.
+    /// Returns the difference.
     #[must_use]
     pub const fn without(self, other: Flags) -> Flags {
         Flags(self.0 & !other.0)
@@ -308,7 +307,7 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// Whether the command reads data or changes them.
+    /// Whether the command reads or writes data.
     #[inline]
     pub const fn is_of_data(self) -> bool {
         self.has(Flags::READ) || self.has(Flags::WRITE)
@@ -320,7 +319,7 @@ impl Flags {
     }
 }
 
-/// The family of a command: chapter of the documentation and ACL category.
+/// A command's group, which determines its documentation section and ACL category.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Group {
@@ -400,23 +399,23 @@ impl Group {
     }
 }
 
-/// That a command has been replaced.
+/// A deprecation notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deprecated {
-    /// The version of Redis that said so first.
+    /// The Redis version that deprecated the command.
     pub since: &'static str,
-    /// What to use instead, in a few words.
+    /// The suggested replacement.
     pub replaced_by: &'static str,
 }
 
-/// Who runs a command.
+/// The kind of handler that runs a command.
 #[derive(Clone, Copy)]
 pub enum Run {
     /// A handler of this crate.
     Data(fn(&mut Call<'_>) -> Result<(), CmdError>),
-    /// The server, which keeps its handlers by [`crate::CommandId`].
+    /// A server handler, looked up by [`crate::CommandId`].
     Node,
-    /// Nobody: a subcommand has to follow.
+    /// No handler: a subcommand is required.
     Container,
 }
 

@@ -8,12 +8,12 @@ use slotward_keyspace::{
 use slotward_resp::format_double;
 use slotward_types::{Slot, UnixMillis};
 
-/// The exclusive or of the hashes of what is in it. An empty one is all zeros.
+/// The XOR of the hashes of its contents. All zeros when empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Digest([u8; 20]);
 
 impl Digest {
-    /// Adds what another digest stands for (or takes it away again).
+    /// XORs in another digest. Mixing it in twice removes it.
     pub fn mix(&mut self, other: Digest) {
         self.0.iter_mut().zip(other.0).for_each(|(byte, other)| *byte ^= other);
     }
@@ -21,7 +21,7 @@ impl Digest {
     fn of(parts: &[&[u8]]) -> Digest {
         let mut hasher = Sha1::new();
         for part in parts {
-            // Lengths first, so that no two lists of parts read the same.
+            // Length prefixes make the encoding unambiguous.
             hasher.update((part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
@@ -35,9 +35,8 @@ impl std::fmt::Display for Digest {
     }
 }
 
-/// The digest of the keys of one slot in the database that `db` has selected; slots and databases
-/// are mixed by the caller. Keys and fields whose time has come do not count, unless `db` ignores
-/// that.
+/// Returns the digest of one slot in the selected database; the caller combines slots and
+/// databases. Expired keys and fields are excluded unless `db` ignores expiry.
 pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
     let mut digest = Digest::default();
     let due_at = (db.policy() != ExpiryPolicy::Ignore).then(|| db.now());
@@ -46,7 +45,7 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
     loop {
         cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
             let value = match entry.value {
-                // A master that may not write, and every replica, still has those that ended.
+                // Replicas, and masters that may not write, still store expired fields.
                 ValueRef::Hash(hash) if due_at.is_some_and(|now| hash.has_due(now)) => {
                     let mut shown = hash.clone();
                     due_at.into_iter().for_each(|now| drop(shown.take_due(now)));
@@ -105,12 +104,12 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
         ValueRef::Json(document) => Digest::of(&[b"json", &document.to_text()]),
         // Equal sketches have equal dumps.
         ValueRef::Sketch(_) => Digest::of(&[b"sketch", &slotward_rdb::dump(&value, false)]),
-        // So have equal series: how they are cut into chunks follows from what was done to them. What ties
-        // them to others is left out, since it does not go with them.
+        // So do equal series, because chunking is deterministic. Compaction rule links are
+        // excluded, since they do not move with the key.
         ValueRef::Series(_) => {
             Digest::of(&[b"series", &slotward_rdb::dump_detached(&value, false)])
         }
-        // Texts are dumped in their order.
+        // Suggestions are dumped in sorted order.
         ValueRef::Suggestions(_) => {
             Digest::of(&[b"suggestions", &slotward_rdb::dump(&value, false)])
         }
@@ -121,8 +120,8 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
     digest
 }
 
-/// Entries in their order, counters, groups and what is pending. When consumers were last seen is
-/// left out: it is not replicated.
+/// Covers entries in order, counters, groups and pending entries. Consumer seen times are excluded
+/// because they are not replicated.
 fn stream_digest(stream: &Stream) -> Digest {
     let log = stream.log();
     let mut chain = Digest::of(&[b"stream"]);
@@ -141,7 +140,7 @@ fn stream_digest(stream: &Stream) -> Digest {
     digest
 }
 
-/// Elements with their indexes, and where the last one was appended.
+/// Covers the elements, their indexes and the append cursor.
 fn array_digest(array: &Array) -> Digest {
     let cursor = array.cursor().unwrap_or(u64::MAX);
     let mut digest = Digest::of(&[b"array", &cursor.to_le_bytes()]);
@@ -151,7 +150,7 @@ fn array_digest(array: &Array) -> Digest {
     digest
 }
 
-/// What was put into the set. Its graph, which only says how things are found, is left out.
+/// Covers the set's contents. The search graph is excluded.
 fn vector_set_digest(set: &VectorSet) -> Digest {
     let projection = set.projection().map(|projection| projection.to_bytes()).unwrap_or_default();
     let mut digest = Digest::of(&[format!("vectors {:?}", set.shape()).as_bytes(), &projection]);

@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE`: values as bytes that other servers understand.
+//! `DUMP` and `RESTORE`: Redis-compatible value serialization.
 
 use slotward_keyspace::ExpiryPolicy;
 use slotward_rdb::{RdbError, ReadLimits};
@@ -30,7 +30,7 @@ const RESTORE: Command = Command {
     keys: &[Keys::at(1, Access::OVERWRITE)],
     args: RESTORE_ARGS,
     since: "2.6.0",
-    summary: "Makes a key hold what `DUMP` gave.",
+    summary: "Creates a key from a `DUMP` payload.",
     complexity: "O(N) with the size of the value; O(log(N)) more for each member of a sorted set.",
     history: &[("3.0.0", "REPLACE."), ("5.0.0", "ABSTTL, IDLETIME and FREQ.")],
     run: Run::Data(restore),
@@ -43,7 +43,7 @@ const RESTORE: Command = Command {
     ..Command::BLANK
 };
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "dump",
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: &[Arg::key("key")],
         since: "2.6.0",
-        summary: "Returns what the key holds, as bytes that `RESTORE` takes.",
+        summary: "Serializes the key's value for `RESTORE`.",
         complexity: "O(N) with the size of the value.",
         tips: &["nondeterministic_output"],
         run: Run::Data(dump),
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "restore-asking",
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::ASKING),
         since: "3.0.0",
-        summary: "Does what `RESTORE` does, in a slot that is being imported.",
+        summary: "Like `RESTORE`, for a slot that is being imported.",
         script: "> RESTORE-ASKING k 0 \"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"\nOK\n",
         ..RESTORE
     },
@@ -148,7 +148,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let expires_at = (ttl > 0).then(|| UnixMillis(ttl.saturating_add(base)));
     let is_over = expires_at.is_some_and(|at| at <= call.now());
     if is_over && call.db.policy() == ExpiryPolicy::Delete {
-        // It would be removed at once; what was there goes all the same.
+        // The new value has already expired, but the old one must still be deleted.
         if call.db.remove(&key) {
             call.effects.changed(1);
             call.effects.propagate([deletion(call.settings.lazy_free.server_del), key.bytes]);

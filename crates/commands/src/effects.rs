@@ -1,4 +1,4 @@
-//! What a call changed, and what replicas and subscribers are to hear of it.
+//! A call's effects: change count, propagated commands and keyspace events.
 
 use slotward_keyspace::{Db, DbIndex, ExpiredFields};
 use slotward_resp::OwnedArgs;
@@ -7,7 +7,7 @@ use slotward_types::Slot;
 use crate::blocking::WaitFor;
 use crate::settings::deletion;
 
-/// The effects of one call. A call that says nothing here changed nothing.
+/// The effects of one call. A call that records none changed nothing.
 #[derive(Debug, Default)]
 pub struct Effects {
     wanted: EventClass,
@@ -15,20 +15,20 @@ pub struct Effects {
     rewritten: Option<Vec<OwnedArgs>>,
     events: Vec<Event>,
     waits: Option<Box<WaitFor>>,
-    /// Slots without which the call cannot go on.
+    /// Additional slots that the call needs locked.
     needs: Vec<Slot>,
-    /// Nobody hears what is propagated instead of commands.
+    /// Rewritten commands have no consumer and need not be recorded.
     unheard: bool,
-    /// A script asks.
+    /// The caller is a script.
     scripted: bool,
-    /// A command that may change the node did not try to.
+    /// An audited command was used only as a query.
     only_asked: bool,
 }
 
 /// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Its class, which decides who wants it.
+    /// The event class, used for filtering.
     pub class: EventClass,
     /// Its name.
     pub name: &'static str,
@@ -44,13 +44,13 @@ impl Effects {
         Effects { wanted, ..Effects::default() }
     }
 
-    /// From now on events of these classes are kept.
+    /// Sets the event classes to record.
     #[inline]
     pub fn set_wanted(&mut self, wanted: EventClass) {
         self.wanted = wanted;
     }
 
-    /// Forgets everything, for the next call.
+    /// Resets the effects for the next call.
     #[inline]
     pub fn clear(&mut self) {
         self.changes = 0;
@@ -62,78 +62,77 @@ impl Effects {
         self.only_asked = false;
     }
 
-    /// Says whether anybody hears what is propagated until [`Effects::clear`]; if not, it need not be
-    /// written down.
+    /// Sets whether propagated commands have a consumer, until [`Effects::clear`]. Without one,
+    /// they are not recorded.
     #[inline]
     pub fn set_heard(&mut self, heard: bool) {
         self.unheard = !heard;
     }
 
-    /// Says whether calls from now on are those of a script.
+    /// Sets whether subsequent calls come from a script.
     #[inline]
     pub fn set_scripted(&mut self, scripted: bool) {
         self.scripted = scripted;
     }
 
-    /// Whether a script asks: what has no order is given to it in one that does not depend on chance.
+    /// Whether the caller is a script, which must get unordered results in a deterministic order.
     pub fn is_scripted(&self) -> bool {
         self.scripted
     }
 
-    /// The call of an [audited](crate::Flags::AUDITED) command only asks something this time, so that operators need
-    /// not know of it.
+    /// Marks this call of an [audited](crate::Flags::AUDITED) command as a query, so that it is not
+    /// logged.
     pub fn set_only_asked(&mut self) {
         self.only_asked = true;
     }
 
-    /// Whether the call only asked something.
+    /// Whether the call was only a query.
     pub fn only_asked(&self) -> bool {
         self.only_asked
     }
 
-    /// Whether anybody hears what is propagated.
+    /// Whether propagated commands have a consumer.
     #[inline]
     pub fn is_heard(&self) -> bool {
         !self.unheard
     }
 
-    /// The call found nothing and is to be repeated when it may: see [`WaitFor`].
+    /// Requests that the client block until the call can be retried; see [`WaitFor`].
     pub fn wait_for(&mut self, what: WaitFor) {
         self.waits = Some(Box::new(what));
     }
 
-    /// The call has found, before it changed anything, that it needs a key of this slot, which is not
-    /// held: it is to be repeated when it is.
+    /// Requests a retry with this slot locked as well. The call must not have changed anything yet.
     pub fn need(&mut self, slot: Slot) {
         self.needs.push(slot);
     }
 
-    /// Whether the call is to be repeated with more slots.
+    /// Whether the call must be retried with more slots locked.
     #[inline]
     pub fn needs_more(&self) -> bool {
         !self.needs.is_empty()
     }
 
-    /// The slots that the call needs beside those that were held.
+    /// Takes the additional slots that the call needs.
     pub fn take_needs(&mut self) -> Vec<Slot> {
         std::mem::take(&mut self.needs)
     }
 
-    /// What the call waits for, if it does.
+    /// Takes the call's blocking request, if any.
     #[inline]
     pub fn take_wait(&mut self) -> Option<Box<WaitFor>> {
         self.waits.take()
     }
 
-    /// `count` things changed (Redis's `dirty`); unless [`Effects::propagate`] is called too, the
-    /// command is propagated as it was received.
+    /// Records `count` changes (Redis's `dirty`). The command is propagated verbatim unless
+    /// [`Effects::propagate`] is also called.
     #[inline]
     pub fn changed(&mut self, count: u64) {
         self.changes += count;
     }
 
-    /// This command is propagated instead of the one received. Several calls propagate several
-    /// commands, as one transaction.
+    /// Propagates `args` instead of the original command. Multiple calls are propagated as one
+    /// transaction.
     pub fn propagate<'a>(&mut self, args: impl IntoIterator<Item = &'a [u8]>) {
         let rewritten = self.rewritten.get_or_insert_default();
         if !self.unheard {
@@ -141,12 +140,12 @@ impl Effects {
         }
     }
 
-    /// Nothing is propagated, whatever changed, unless [`Effects::propagate`] follows.
+    /// Suppresses propagation, unless [`Effects::propagate`] is called later.
     pub fn propagate_nothing(&mut self) {
         self.rewritten.get_or_insert_default();
     }
 
-    /// A keyspace event happened. Costs nothing while nobody wants its class.
+    /// Records a keyspace event. A no-op if its class is disabled.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, db: DbIndex, key: &[u8]) {
         if self.wanted.intersects(class) {
@@ -154,13 +153,13 @@ impl Effects {
         }
     }
 
-    /// How many things changed.
+    /// Number of changes.
     #[inline]
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// What is propagated instead of the command received, if anything was said about it.
+    /// The commands to propagate instead of the original, if it was rewritten.
     #[inline]
     pub fn rewritten(&self) -> Option<&[OwnedArgs]> {
         self.rewritten.as_deref()
@@ -173,19 +172,19 @@ impl Effects {
     }
 }
 
-/// Keys or fields that were removed because their time had come.
+/// The removal of an expired key or of expired hash fields.
 #[derive(Debug, Clone)]
 pub struct Removal {
     /// The database.
     pub db: DbIndex,
-    /// What replicas are to be told.
+    /// The command to propagate.
     pub command: OwnedArgs,
     events: &'static [(EventClass, &'static str)],
     fields: usize,
 }
 
 impl Removal {
-    /// How many fields of the hash at the key were removed; 0 if it was the key's own time that had come.
+    /// Number of expired hash fields; 0 if the key itself expired.
     pub fn fields(&self) -> usize {
         self.fields
     }
@@ -195,14 +194,14 @@ impl Removal {
         self.command.as_args().get(1).expect("it names the key")
     }
 
-    /// What happened to it.
+    /// The keyspace events to emit.
     pub fn events(&self) -> &'static [(EventClass, &'static str)] {
         self.events
     }
 }
 
-/// What was removed because its time had come since this was last asked; `lazy` as
-/// [`LazyFree::expire`]. It goes before the command's own effect.
+/// Takes the expirations since the last call; `lazy` is [`LazyFree::expire`]. They must be
+/// propagated before the command's own effects.
 #[inline]
 pub fn take_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {
     if db.has_removed() { take_some_removals(db, lazy) } else { Vec::new() }
@@ -256,42 +255,42 @@ classes! {
     HASH = 4, 'h';
     /// Sorted sets (`z`).
     ZSET = 5, 'z';
-    /// Keys whose time has come (`x`).
+    /// Expired keys (`x`).
     EXPIRED = 6, 'x';
-    /// Keys removed for memory (`e`).
+    /// Evicted keys (`e`).
     EVICTED = 7, 'e';
     /// Streams (`t`).
     STREAM = 8, 't';
-    /// Extensions (`d`).
+    /// Module types (`d`).
     MODULE = 9, 'd';
     /// Publish on `__keyspace@…` channels (`K`).
     KEYSPACE = 10, 'K';
     /// Publish on `__keyevent@…` channels (`E`).
     KEYEVENT = 11, 'E';
-    /// Reads of keys that are absent (`m`).
+    /// Key misses (`m`).
     KEY_MISS = 12, 'm';
     /// New keys (`n`).
     NEW = 13, 'n';
     /// Arrays (`a`).
     ARRAY = 14, 'a';
-    /// Values replaced by others (`o`).
+    /// Overwritten values (`o`).
     OVERWRITTEN = 16, 'o';
-    /// Values replaced by others of another type (`c`).
+    /// Values overwritten with another type (`c`).
     TYPE_CHANGED = 17, 'c';
 }
 
 impl EventClass {
     /// No event.
     pub const NONE: EventClass = EventClass(0);
-    /// What is noted where data are looked up and replaced, whatever the command.
+    /// Events that the keyspace records on lookup and replacement, independent of the command.
     pub const NOTED: EventClass = EventClass::KEY_MISS
         .and(EventClass::NEW)
         .and(EventClass::OVERWRITTEN)
         .and(EventClass::TYPE_CHANGED);
-    /// What `A` stands for: every class but misses, new and replaced keys.
+    /// The alias `A`: every class except misses, new keys and overwrites.
     pub const ALL: EventClass = EventClass(0x3ff).and(EventClass::ARRAY);
 
-    /// Both sets.
+    /// Returns the union.
     #[must_use]
     pub const fn and(self, other: EventClass) -> EventClass {
         EventClass(self.0 | other.0)
@@ -303,7 +302,7 @@ impl EventClass {
         self.0 & other.0 != 0
     }
 
-    /// The letters that classes have.
+    /// The letters of all classes.
     pub fn letters() -> impl Iterator<Item = char> {
         EventClass::LETTERS.iter().map(|(_, letter)| *letter)
     }
@@ -314,7 +313,7 @@ impl EventClass {
         self.0 == 0
     }
 
-    /// The classes of a setting's letters, or `None` for a letter that means nothing.
+    /// Parses the setting's letters. Returns `None` for an unknown letter.
     pub fn from_letters(letters: &str) -> Option<EventClass> {
         letters.chars().try_fold(EventClass::NONE, |classes, letter| {
             let class = if letter == 'A' {

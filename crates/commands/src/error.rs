@@ -1,10 +1,10 @@
-//! What a client is told when its command fails. The prefix is part of the text.
+//! Command error replies. Each text includes its error code.
 
 use std::borrow::Cow;
 
 use slotward_keyspace::WrongType;
 
-/// A client's mistake, in Redis's words, because clients compare them.
+/// A client error. The texts match Redis because clients compare them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum CmdError {
@@ -20,7 +20,7 @@ pub enum CmdError {
     MustBePositive,
     #[error("ERR value is out of range")]
     OutOfRange,
-    /// The number asks for more than can be replied.
+    /// The requested count would make the reply too large.
     #[error("ERR value is out of range")]
     ReplyTooLong,
     #[error(
@@ -79,7 +79,7 @@ pub enum CmdError {
 }
 
 impl CmdError {
-    /// An error that only one command has.
+    /// Creates a command-specific error.
     pub const fn text(text: &'static str) -> CmdError {
         CmdError::Other(Cow::Borrowed(text))
     }

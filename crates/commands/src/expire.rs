@@ -1,4 +1,4 @@
-//! When keys expire: `EXPIRE` and its relatives.
+//! Key expiry: `EXPIRE` and related commands.
 
 use slotward_keyspace::{ExpiryPolicy, Key};
 use slotward_types::UnixMillis;
@@ -12,17 +12,17 @@ use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
 use crate::settings::deletion;
 
-/// What a number of time counts.
+/// The unit of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     Seconds,
     Millis,
 }
 
-/// The moment that a client's number names: `number` units after `base` milliseconds.
+/// Parses an expiry time: `number` units after `base` milliseconds.
 ///
 /// # Errors
-/// When it is no integer, does not fit, or, if `must_be_positive`, is zero or negative.
+/// If `number` is not an integer, overflows, or violates `must_be_positive`.
 pub(crate) fn expiry_moment(
     number: &[u8],
     unit: Unit,
@@ -103,12 +103,12 @@ const fn getter(
 
 const CHANGING: &[&str] = &["nondeterministic_output"];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     setter(
         "expire",
         "1.0.0",
-        "Lets the key expire after a number of seconds.",
+        "Sets the key's TTL in seconds.",
         &[Arg::key("key"), Arg::integer("seconds"), CONDITION],
         Run::Data(expire),
         "> EXPIRE absent 10\n0\n> SET k v\nOK\n> EXPIRE k 10\n1\n> TTL k\n10\n> EXPIRE k 20 NX\n0\n\
@@ -124,7 +124,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     setter(
         "pexpire",
         "2.6.0",
-        "Lets the key expire after a number of milliseconds.",
+        "Sets the key's TTL in milliseconds.",
         &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION],
         Run::Data(pexpire),
         "> SET k v\nOK\n> PEXPIRE k 1500\n1\n> PTTL k\n1500\n> TTL k\n2\n",
@@ -132,7 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     setter(
         "expireat",
         "1.2.0",
-        "Lets the key expire at a moment given in seconds since 1970.",
+        "Sets the key's expiry time in Unix seconds.",
         &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION],
         Run::Data(expireat),
         "> SET k v\nOK\n> EXPIREAT k 33177117420\n1\n> EXPIRETIME k\n33177117420\n\
@@ -141,7 +141,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     setter(
         "pexpireat",
         "2.6.0",
-        "Lets the key expire at a moment given in milliseconds since 1970.",
+        "Sets the key's expiry time in Unix milliseconds.",
         &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION],
         Run::Data(pexpireat),
         "> SET k v\nOK\n> PEXPIREAT k 33177117420000\n1\n> PEXPIRETIME k\n33177117420000\n",
@@ -149,7 +149,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     getter(
         "ttl",
         "1.0.0",
-        "Tells after how many seconds the key expires: -1 never, -2 no such key.",
+        "Returns the key's TTL in seconds (-1: no TTL, -2: no such key).",
         CHANGING,
         Run::Data(ttl),
         "> SET k v\nOK\n> TTL k\n-1\n> EXPIRE k 100\n1\n> TTL k\n100\n> TTL absent\n-2\n",
@@ -157,7 +157,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     getter(
         "pttl",
         "2.6.0",
-        "Tells after how many milliseconds the key expires: -1 never, -2 no such key.",
+        "Returns the key's TTL in milliseconds (-1: no TTL, -2: no such key).",
         CHANGING,
         Run::Data(pttl),
         "> SET k v PX 100000\nOK\n> PTTL k\n100000\n> PTTL absent\n-2\n",
@@ -165,7 +165,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     getter(
         "expiretime",
         "7.0.0",
-        "Tells when the key expires, in seconds since 1970: -1 never, -2 no such key.",
+        "Returns the key's expiry time in Unix seconds (-1: no TTL, -2: no such key).",
         &[],
         Run::Data(expiretime),
         "> SET k v EXAT 33177117420\nOK\n> EXPIRETIME k\n33177117420\n> PERSIST k\n1\n\
@@ -174,7 +174,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     getter(
         "pexpiretime",
         "7.0.0",
-        "Tells when the key expires, in milliseconds since 1970: -1 never, -2 no such key.",
+        "Returns the key's expiry time in Unix milliseconds (-1: no TTL, -2: no such key).",
         &[],
         Run::Data(pexpiretime),
         "> SET k v PXAT 33177117420001\nOK\n> PEXPIRETIME k\n33177117420001\n",
@@ -186,7 +186,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[Arg::key("key")],
         since: "2.2.0",
-        summary: "Lets the key live on without an end.",
+        summary: "Removes the key's TTL.",
         run: Run::Data(persist),
         script: "> SET k v EX 100\nOK\n> PERSIST k\n1\n> TTL k\n-1\n> PERSIST k\n0\n\
             > PERSIST absent\n0\n",
@@ -213,7 +213,7 @@ fn pexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
     set_expiry(call, Unit::Millis, 0, "pexpireat")
 }
 
-/// When a new expiry takes effect.
+/// The `NX`, `XX`, `GT` and `LT` conditions.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Conditions {
     if_none: bool,
@@ -253,7 +253,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// The one condition that this word is.
+    /// Parses a single condition keyword.
     pub(crate) fn of_word(word: &[u8]) -> Option<Conditions> {
         let mut conditions = Conditions::default();
         let flag = match word.to_ascii_uppercase().as_slice() {
@@ -267,7 +267,7 @@ impl Conditions {
         Some(conditions)
     }
 
-    /// A key without an expiry counts as one that expires infinitely late.
+    /// A key without a TTL is treated as having an infinite one.
     pub(crate) fn allow(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
         !(self.if_none && old.is_some()
             || self.if_some && old.is_none()
@@ -298,7 +298,7 @@ fn set_expiry(
 
 fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
     call.effects.changed(1);
-    // Only a master removes keys whose time has come; whoever applies its stream is told to.
+    // Only a master deletes expired keys. Replicas wait for the propagated deletion.
     if at <= call.now() && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
         call.effects.propagate([deletion(call.settings.lazy_free.expire), key.bytes]);
@@ -311,7 +311,7 @@ fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
     call.notify(EventClass::GENERIC, "expire", key.bytes);
 }
 
-/// Replies what `show` makes of the moment, or -1 without one, -2 without a key.
+/// Replies with `show(expiry time, now)`, -1 if there is no TTL, or -2 if there is no key.
 fn reply_expiry(call: &mut Call<'_>, show: impl Fn(i64, i64) -> i64) -> Result<(), CmdError> {
     let key = call.key(1);
     let now = call.now().0;

@@ -1,4 +1,4 @@
-//! Keys of any type: whether they exist, what they hold, where they are.
+//! Commands for keys of any type.
 
 use slotward_keyspace::{DbIndex, Key, Kind, Value};
 use slotward_types::UnixMillis;
@@ -17,7 +17,7 @@ const ONE_KEY: &[Arg] = &[Arg::key("key")];
 const PER_KEY: &str = "O(N) with the number of keys.";
 const SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "del",
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::REMOVE)],
         args: KEYS_ARG,
         since: "1.0.0",
-        summary: "Removes keys and tells how many there were.",
+        summary: "Removes keys and returns the number removed.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
         run: Run::Data(del),
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::PEEK)],
         args: KEYS_ARG,
         since: "1.0.0",
-        summary: "Tells how many of the keys exist; a key named twice counts twice.",
+        summary: "Counts the given keys that exist; a key named twice counts twice.",
         complexity: PER_KEY,
         history: &[("3.0.3", "Several keys.")],
         tips: SHARD_SUM,
@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::PEEK)],
         args: KEYS_ARG,
         since: "3.2.1",
-        summary: "Marks keys as just used and tells how many exist.",
+        summary: "Updates the access time of keys and returns the number that exist.",
         complexity: PER_KEY,
         tips: SHARD_SUM,
         run: Run::Data(touch),
@@ -83,7 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: ONE_KEY,
         since: "1.0.0",
-        summary: "Names the type of what the key holds.",
+        summary: "Returns the type of the key's value.",
         run: Run::Data(type_),
         script: "> SET a 1\nOK\n> TYPE a\nstring\n> TYPE absent\nnone\n",
         ..Command::BLANK
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
-        summary: "Gives a key another name; what had that name before is lost.",
+        summary: "Renames a key, replacing any key with the new name.",
         run: Run::Data(rename),
         script: "> SET a 1 EX 100\nOK\n> SET b 2\nOK\n> RENAME a b\nOK\n> GET b\n1\n> TTL b\n100\n\
             > RENAME a b\n(error) ERR no such key\n> RENAME b b\nOK\n",
@@ -108,7 +108,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OW.and(Access::INSERT))],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
-        summary: "Gives a key another name, unless that is taken.",
+        summary: "Renames a key unless the new name is in use.",
         run: Run::Data(renamenx),
         script: "> MSET a 1 b 2\nOK\n> RENAMENX a b\n0\n> RENAMENX a c\n1\n> GET c\n1\n",
         ..Command::BLANK
@@ -126,7 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("replace", "REPLACE").optional(),
         ],
         since: "6.2.0",
-        summary: "Copies what a key holds to another key, with its expiry.",
+        summary: "Copies a key's value and TTL to another key.",
         complexity: "O(N) with the size of the value.",
         run: Run::Data(copy),
         script: "> SET a 1\nOK\n> COPY a b\n1\n> GET b\n1\n> COPY a b\n0\n> SET a 2\nOK\n\
@@ -154,8 +154,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "object",
         arity: Arity::AtLeast(2),
         since: "2.2.3",
-        summary: "Tells how a value is kept.",
-        complexity: "That of the subcommand.",
+        summary: "Inspects a value's encoding and access statistics.",
+        complexity: "Depends on subcommand.",
         subcommands: OBJECT,
         script: "> OBJECT\n(error) ERR wrong number of arguments for 'object' command\n\
             > OBJECT COLOUR k\n(error) ERR unknown subcommand 'COLOUR'. Try OBJECT HELP.\n",
@@ -191,7 +191,7 @@ const OBJECT: &[Command] = &[
     object(
         "encoding",
         "2.2.3",
-        "Names the inner form of the value at the key.",
+        "Returns the encoding of the key's value.",
         Run::Data(object_encoding),
         "> SET k 12\nOK\n> OBJECT ENCODING k\nint\n> SET k twelve\nOK\n> OBJECT ENCODING k\nembstr\n\
         > OBJECT ENCODING absent\n(nil)\n",
@@ -199,21 +199,21 @@ const OBJECT: &[Command] = &[
     object(
         "refcount",
         "2.2.3",
-        "Tells how many owners the value has: always one.",
+        "Returns the value's reference count, which is always 1.",
         Run::Data(object_refcount),
         "> SET k a\nOK\n> OBJECT REFCOUNT k\n1\n> OBJECT REFCOUNT absent\n(nil)\n",
     ),
     object(
         "idletime",
         "2.2.3",
-        "Tells for how many seconds the key has not been used.",
+        "Returns the key's idle time in seconds.",
         Run::Data(object_idletime),
         "> SET k a\nOK\n> OBJECT IDLETIME k\n0\n> OBJECT IDLETIME absent\n(nil)\n",
     ),
     object(
         "freq",
         "4.0.0",
-        "Tells the logarithm of how often the key has been used, under an LFU policy.",
+        "Returns the key's logarithmic access counter. Requires an LFU policy.",
         Run::Data(object_freq),
         "> OBJECT FREQ absent\n(nil)\n",
     ),
@@ -254,12 +254,12 @@ fn exists(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn touch(call: &mut Call<'_>) -> Result<(), CmdError> {
-    // Also for those whose other commands leave no trace.
+    // Applies even under `CLIENT NO-TOUCH`.
     call.db.note_uses(true);
     let found = (1..call.argv.len())
         .filter(|index| {
             let key = call.key(*index);
-            // Unlike `exists`, this counts as a use.
+            // Unlike `exists`, this counts as an access.
             call.db.touch(&key)
         })
         .count();
@@ -298,7 +298,7 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
         return Ok(false);
     }
     if call.db.kind(&from) == Some(Kind::Series) && ties::rename(call, &from, &to).is_err() {
-        // It is run again with the slots of series that this one is tied to.
+        // The command is retried with the slots of the linked series locked.
         return Ok(false);
     }
     let odd = call.db.has_odd_form(&from);
@@ -310,7 +310,7 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
     Ok(true)
 }
 
-/// Puts a value that was elsewhere at the key; its encoding is told as it was there.
+/// Stores a moved or copied value, preserving its reported encoding.
 fn put(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -324,7 +324,7 @@ fn put(
     }
 }
 
-/// The database that an argument names.
+/// Parses an argument as a database index.
 fn db_argument(call: &Call<'_>, index: usize) -> Result<DbIndex, CmdError> {
     let number = call.int(index)?;
     u16::try_from(number)

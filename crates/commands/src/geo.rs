@@ -1,4 +1,4 @@
-//! The geo family: sorted sets whose scores are places.
+//! Geo commands: sorted sets whose scores are geohashes.
 
 use slotward_resp::Reply;
 
@@ -26,7 +26,8 @@ const MEMBER_KEYS: &[Keys] = &[
     Keys::computed_as(search::member_store_key, Access::OVERWRITE, &stored(5)),
 ];
 
-/// The key that the result is stored at, for clients: a member or a key may be called like the word.
+/// The destination key specifications reported to clients. They are approximate: a member or key
+/// may have the same name as the keyword.
 const fn stored(from: i16) -> [Keys; 2] {
     [
         Keys::after("STORE", from, Access::OVERWRITE),
@@ -90,7 +91,7 @@ const fn replaced(by: &'static str) -> Option<Deprecated> {
     Some(Deprecated { since: "6.2.0", replaced_by: by })
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
@@ -102,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("change", "CH").optional().since("6.2.0"),
             Arg::block("data", &[LONGITUDE, LATITUDE, Arg::string("member")]).multiple(),
         ],
-        summary: "Sets the places of members and tells how many are new.",
+        summary: "Sets the coordinates of members and returns the number added.",
         complexity: "O(log(N)) for each member, with N in the sorted set.",
         history: &[("6.2.0", "CH, NX and XX.")],
         run: Run::Data(geoadd),
@@ -116,7 +117,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[Arg::key("key"), Arg::string("member1"), Arg::string("member2"), UNIT.optional()],
-        summary: "Tells how far two members are from each other.",
+        summary: "Computes the distance between two members.",
         run: Run::Data(geodist),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEODIST g Palermo Catania\n166274.1516\n> GEODIST g Palermo Catania KM\n166.2742\n\
@@ -127,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[Arg::key("key"), Arg::string("member").optional().multiple()],
-        summary: "Returns the geohashes of members, as other systems write them.",
+        summary: "Returns the standard geohash strings of members.",
         complexity: "O(1) for each member.",
         run: Run::Data(geohash),
         script: "> GEOADD g 13.361389 38.115556 Palermo\n1\n> GEOHASH g Palermo x\n\
@@ -159,10 +160,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             ORDER,
             STORE,
         ],
-        summary: "Returns or stores the members within a distance of a place.",
+        summary: "Returns or stores the members within a radius of a point.",
         complexity: SEARCH_COST,
         deprecated: replaced("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
-        history: &[("6.2.0", "ANY."), ("7.0.0", "Words in upper or lower case.")],
+        history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
         run: Run::Data(search::georadius),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUS g 15 37 200 km WITHDIST ASC\n1) 1) Catania\n   2) 56.4413\n\
@@ -184,10 +185,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             ORDER,
             STORE,
         ],
-        summary: "Returns or stores the members within a distance of a member.",
+        summary: "Returns or stores the members within a radius of a member.",
         complexity: SEARCH_COST,
         deprecated: replaced("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
-        history: &[("6.2.0", "ANY."), ("7.0.0", "Words in upper or lower case.")],
+        history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
         run: Run::Data(search::georadiusbymember),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEORADIUSBYMEMBER g Palermo 100 km\n1) Palermo\n> GEORADIUSBYMEMBER g x 100 km\n\
@@ -209,7 +210,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ORDER,
         ],
         since: "3.2.10",
-        summary: "Returns the members within a distance of a place.",
+        summary: "Returns the members within a radius of a point.",
         complexity: SEARCH_COST,
         deprecated: replaced("`GEOSEARCH` with `BYRADIUS`"),
         history: &[("6.2.0", "ANY.")],
@@ -233,7 +234,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ORDER,
         ],
         since: "3.2.10",
-        summary: "Returns the members within a distance of a member.",
+        summary: "Returns the members within a radius of a member.",
         complexity: SEARCH_COST,
         deprecated: replaced("`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
         history: &[("6.2.0", "ANY.")],
@@ -248,7 +249,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Returns the members in a circle, a box or a polygon.",
         complexity: SEARCH_COST,
-        history: &[("7.0.0", "Words in upper or lower case."), ("9.0.0", "BYPOLYGON (Valkey).")],
+        history: &[("7.0.0", "Case-insensitive units."), ("9.0.0", "BYPOLYGON (Valkey).")],
         run: Run::Data(search::geosearch),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEOSEARCH g FROMLONLAT 15 37 BYBOX 400 400 km DESC COUNT 1 WITHHASH\n\
@@ -271,7 +272,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Stores the members in a circle, a box or a polygon.",
         complexity: SEARCH_COST,
-        history: &[("7.0.0", "Words in upper or lower case."), ("9.0.0", "BYPOLYGON (Valkey).")],
+        history: &[("7.0.0", "Case-insensitive units."), ("9.0.0", "BYPOLYGON (Valkey).")],
         run: Run::Data(search::geosearchstore),
         script: "> GEOADD {g} 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
             > GEOSEARCHSTORE {g}near {g} FROMLONLAT 15 37 BYRADIUS 100 km\n1\n\
@@ -281,7 +282,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The place that two arguments name.
+/// Parses a longitude and latitude pair.
 fn place(call: &Call<'_>, index: usize) -> Result<Place, CmdError> {
     let place = Place { longitude: call.double(index)?, latitude: call.double(index + 1)? };
     if place.is_valid() {
@@ -292,7 +293,7 @@ fn place(call: &Call<'_>, index: usize) -> Result<Place, CmdError> {
     Err(CmdError::Other(text.into()))
 }
 
-/// How many metres the unit has that an argument names.
+/// Parses a distance unit and returns its length in metres.
 fn unit(call: &Call<'_>, index: usize) -> Result<f64, CmdError> {
     match call.arg(index).to_ascii_lowercase().as_slice() {
         b"m" => Ok(1.0),
@@ -303,12 +304,12 @@ fn unit(call: &Call<'_>, index: usize) -> Result<f64, CmdError> {
     }
 }
 
-/// Writes a distance: four digits behind the point, a string in both protocols.
+/// Writes a distance with four decimals, as a string in both protocols.
 fn reply_distance(reply: &mut Reply, distance: f64) {
     reply.bulk(format!("{distance:.4}").as_bytes());
 }
 
-/// Writes a place as an array of its two numbers.
+/// Writes a point as a two-element array.
 fn reply_place(reply: &mut Reply, place: Place) {
     reply.array(2);
     reply.double(place.longitude);
@@ -376,7 +377,7 @@ fn propagate_as_zadd(call: &mut Call<'_>, first: usize, places: &[Place]) {
     call.effects.propagate(command);
 }
 
-/// The places of members of the sorted set at the first key.
+/// Looks up the coordinates of members in the first key's sorted set.
 fn places_of(call: &mut Call<'_>, members: &[&[u8]]) -> Result<Vec<Option<Place>>, CmdError> {
     let key = call.key(1);
     let set = call.db.zset(&key)?;
@@ -424,7 +425,7 @@ fn geopos(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// A distance or a length, which must not be negative.
+/// Parses a distance or length. The caller rejects negative values.
 fn length(call: &Call<'_>, index: usize, not_a_number: &'static str) -> Result<f64, CmdError> {
     parse_double(call.arg(index)).ok_or(CmdError::text(not_a_number))
 }

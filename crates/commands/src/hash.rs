@@ -1,4 +1,4 @@
-//! The hash family.
+//! Hash commands.
 
 pub(crate) mod import;
 
@@ -36,12 +36,12 @@ const fn hash_command(name: &'static str, arity: Arity, flags: Flags) -> Command
     Command { name, arity, flags, group: Group::Hash, since: "2.0.0", ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
         args: KEY_DATA,
-        summary: "Sets fields of a hash and tells how many are new.",
+        summary: "Sets fields of a hash and returns the number added.",
         complexity: PER_FIELD,
         history: &[("4.0.0", "Several fields.")],
         run: Run::Data(hset),
@@ -119,7 +119,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::PEEK)],
         args: KEY,
-        summary: "Tells how many fields a hash has.",
+        summary: "Counts the fields of a hash.",
         run: Run::Data(hlen),
         script: "> HSET h a 1 b 2\n2\n> HLEN h\n2\n> HLEN absent\n0\n",
         ..hash_command("hlen", Arity::Exactly(2), READ_FAST)
@@ -127,7 +127,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::PEEK)],
         args: KEY_FIELD,
-        summary: "Tells whether a hash has a field.",
+        summary: "Checks whether a hash has a field.",
         run: Run::Data(hexists),
         script: "> HSET h a 1\n1\n> HEXISTS h a\n1\n> HEXISTS h b\n0\n",
         ..hash_command("hexists", Arity::Exactly(3), READ_FAST)
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: KEY_FIELD,
         since: "3.2.0",
-        summary: "Tells how many bytes the value of a field has.",
+        summary: "Returns the length of a field's value in bytes.",
         run: Run::Data(hstrlen),
         script: "> HSET h a hello n -12\n2\n> HSTRLEN h a\n5\n> HSTRLEN h n\n3\n> HSTRLEN h x\n0\n",
         ..hash_command("hstrlen", Arity::Exactly(3), READ_FAST)
@@ -144,7 +144,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: KEY_FIELDS,
-        summary: "Removes fields and tells how many there were.",
+        summary: "Removes fields and returns the number removed.",
         complexity: PER_FIELD,
         history: &[("2.4.0", "Several fields.")],
         run: Run::Data(hdel),
@@ -154,7 +154,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
-        summary: "Adds to the number in a field.",
+        summary: "Increments a field by an integer.",
         run: Run::Data(hincrby),
         script: "> HINCRBY h n 5\n5\n> HINCRBY h n -7\n-2\n> HSET h s x\n1\n> HINCRBY h s 1\n\
             (error) ERR hash value is not an integer\n> HSET h n 9223372036854775807\n0\n\
@@ -165,7 +165,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
         since: "2.6.0",
-        summary: "Adds a fraction to the number in a field.",
+        summary: "Increments a field by a floating-point number.",
         run: Run::Data(hincrbyfloat),
         script: "> HINCRBYFLOAT h n 10.5\n10.5\n> HINCRBYFLOAT h n 0.1\n10.6\n> HSET h s x\n1\n\
             > HINCRBYFLOAT h s 1\n(error) ERR hash value is not a float\n",
@@ -201,8 +201,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("novalues", "NOVALUES").optional().since("7.4.0"),
         ],
         since: "2.8.0",
-        summary: "Walks through the fields of a hash, some in each call.",
-        complexity: "O(1) for each call, O(N) for a whole walk.",
+        summary: "Iterates over a hash's fields with a cursor.",
+        complexity: "O(1) for each call, O(N) for a full iteration.",
         tips: &["nondeterministic_output"],
         history: &[("7.4.0", "NOVALUES.")],
         run: Run::Data(hscan),
@@ -291,7 +291,7 @@ fn hgetall(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     call.reply.map(hash.len());
-    // Not `for`: that would ask at each field which form the hash has, and whether fields end.
+    // `for_each` checks the encoding and field TTLs once; a `for` loop would check them per field.
     hash.iter().for_each(|(field, value)| {
         reply_item(call.reply, field);
         reply_item(call.reply, value);
@@ -394,7 +394,7 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     hash.set_value(field, new.as_bytes(), &call.settings.limits);
     let ends = hash.field_expiry(field).is_some();
     call.effects.changed(1);
-    // A sum of fractions may come out differently elsewhere, so replicas get the result.
+    // Floating-point results may differ between nodes, so propagate the result.
     let new_value = [field, new.as_bytes()];
     if ends {
         let head = [&b"HSETEX"[..], key.bytes, b"KEEPTTL", b"FIELDS", b"1"];
@@ -457,7 +457,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Whether pairs are arrays of their own, as RESP3 has them here.
+/// Whether pairs are nested arrays, as in RESP3.
 pub(crate) fn nested(protocol: Protocol) -> bool {
     protocol == Protocol::Resp3
 }

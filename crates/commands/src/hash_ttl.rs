@@ -1,4 +1,4 @@
-//! Hash fields that end by themselves.
+//! Hash field expiry.
 
 use slotward_keyspace::{ExpiryPolicy, Hash, HashView, Key};
 use slotward_types::UnixMillis;
@@ -13,7 +13,7 @@ use crate::keys::{Access, Keys};
 use crate::list::reply_item;
 use crate::number::parse_integer;
 
-/// The latest end that a field can have, in milliseconds since 1970: Redis keeps 46 bits.
+/// Maximum expiry time of a field, in Unix milliseconds. Redis stores 46 bits.
 const LATEST: i64 = ((1 << 48) - 2) >> 2;
 
 const CONDITION: Arg = Arg::one_of(
@@ -67,7 +67,7 @@ const fn getter(name: &'static str, summary: &'static str) -> Command {
     }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         run: Run::Data(hexpire),
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             (error) ERR Mandatory argument FIELDS is missing or not at the right position\n",
         ..setter(
             "hexpire",
-            "Lets fields of a hash end after a number of seconds.",
+            "Sets the TTL of hash fields in seconds.",
             &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
         )
     },
@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             1) 1\n",
         ..setter(
             "hpexpire",
-            "Lets fields of a hash end after a number of milliseconds.",
+            "Sets the TTL of hash fields in milliseconds.",
             &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
         )
     },
@@ -101,7 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > EXISTS h\n0\n",
         ..setter(
             "hexpireat",
-            "Lets fields of a hash end at a moment given in seconds since 1970.",
+            "Sets the expiry time of hash fields in Unix seconds.",
             &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION, FIELDS],
         )
     },
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > HPEXPIRETIME h FIELDS 1 a\n1) 33177117420000\n",
         ..setter(
             "hpexpireat",
-            "Lets fields of a hash end at a moment given in milliseconds since 1970.",
+            "Sets the expiry time of hash fields in Unix milliseconds.",
             &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION, FIELDS],
         )
     },
@@ -120,18 +120,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> HSET h a 1\n1\n> HPEXPIRE h 1500 FIELDS 1 a\n1) 1\n> HTTL h FIELDS 2 a x\n\
             1) 2\n2) -2\n> HTTL absent FIELDS 1 a\n1) -2\n> HTTL h FIELDS 0 a\n\
             (error) ERR Number of fields must be a positive integer\n",
-        ..getter("httl", "Tells after how many seconds fields end: -1 never, -2 no such field.")
+        ..getter("httl", "Returns field TTLs in seconds (-1: no TTL, -2: no such field).")
             .with_tips(&["nondeterministic_output"])
     },
     Command {
         run: Run::Data(hpttl),
         script: "> HSET h a 1 b 2\n2\n> HPEXPIRE h 1500 FIELDS 1 a\n1) 1\n\
             > HPTTL h FIELDS 2 a b\n1) 1500\n2) -1\n",
-        ..getter(
-            "hpttl",
-            "Tells after how many milliseconds fields end: -1 never, -2 no such field.",
-        )
-        .with_tips(&["nondeterministic_output"])
+        ..getter("hpttl", "Returns field TTLs in milliseconds (-1: no TTL, -2: no such field).")
+            .with_tips(&["nondeterministic_output"])
     },
     Command {
         run: Run::Data(hexpiretime),
@@ -139,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > HEXPIRETIME h FIELDS 2 a x\n1) 33177117420\n2) -2\n",
         ..getter(
             "hexpiretime",
-            "Tells when fields end, in seconds since 1970: -1 never, -2 no such field.",
+            "Returns field expiry times in Unix seconds (-1: no TTL, -2: no such field).",
         )
     },
     Command {
@@ -147,13 +144,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> HSET h a 1\n1\n> HPEXPIRETIME h FIELDS 2 a x\n1) -1\n2) -2\n",
         ..getter(
             "hpexpiretime",
-            "Tells when fields end, in milliseconds since 1970: -1 never, -2 no such field.",
+            "Returns field expiry times in Unix milliseconds (-1: no TTL, -2: no such field).",
         )
     },
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), FIELDS],
-        summary: "Lets fields of a hash live on without an end.",
+        summary: "Removes the TTL of hash fields.",
         run: Run::Data(hpersist),
         script: "> HSET h a 1 b 2\n2\n> HEXPIRE h 10 FIELDS 1 a\n1) 1\n\
             > HPERSIST h FIELDS 3 a b x\n1) 1\n2) -1\n3) -2\n> HTTL h FIELDS 1 a\n1) -1\n",
@@ -170,7 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional(),
             FIELDS,
         ],
-        summary: "Returns the values of fields and changes when they end.",
+        summary: "Returns the values of fields and optionally changes their TTL.",
         run: Run::Data(hgetex),
         script: "> HSET h a 1 b 2\n2\n> HGETEX h EX 10 FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HTTL h FIELDS 1 a\n1) 10\n> HGETEX h PERSIST FIELDS 1 a\n1) 1\n\
@@ -192,7 +189,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional(),
             PAIRS,
         ],
-        summary: "Sets fields of a hash and when they end.",
+        summary: "Sets fields of a hash and optionally their TTL.",
         history: &[("9.0.0", "NX and XX (Valkey).")],
         run: Run::Data(hsetex),
         script: "> HSETEX h EX 10 FIELDS 2 a 1 b 2\n1\n> HTTL h FIELDS 1 a\n1) 10\n\
@@ -213,7 +210,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The fields after `FIELDS` at `index`, which are all that remains.
+/// Parses the trailing `FIELDS` clause at `index`.
 fn fields<'a>(
     call: &Call<'a>,
     index: usize,
@@ -237,7 +234,7 @@ fn fields<'a>(
 
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
-/// The moment that a client's number names: `number` units after `base` milliseconds.
+/// Parses an expiry time: `number` units after `base` milliseconds.
 fn moment(
     number: &[u8],
     unit: Unit,
@@ -256,7 +253,7 @@ fn moment(
     at.map(UnixMillis).ok_or(CmdError::InvalidExpireTime(command))
 }
 
-/// What became of the fields that a command named.
+/// The fields that a command changed, by kind of change.
 #[derive(Default)]
 struct Changes<'a> {
     ended_at: Vec<&'a [u8]>,
@@ -265,7 +262,7 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Lets the field, which exists, end at this moment, which may have passed.
+    /// Sets an existing field's expiry time, or deletes the field if that time has passed.
     fn end(&mut self, hash: &mut Hash, field: &'a [u8], at: UnixMillis, is_over: bool) {
         if is_over {
             hash.remove(field);
@@ -276,7 +273,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Tells replicas and subscribers, and removes the key if nothing is left.
+    /// Propagates the changes, emits events, and removes the key if it is empty.
     fn finish(self, call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
         let count = self.ended_at.len() + self.removed.len() + self.persisted.len();
         if count == 0 {
@@ -315,8 +312,8 @@ fn propagate_fields(call: &mut Call<'_>, words: &[&[u8]], fields: &[&[u8]]) {
     call.effects.propagate(head.chain(fields.iter().copied()));
 }
 
-/// Whether the moment has passed for somebody who removes what is over: only a master does; whoever
-/// applies its stream is told to.
+/// Whether a field expiring at `at` must be deleted now. Only a master does so; replicas wait for
+/// the propagated deletion.
 fn is_over(call: &Call<'_>, at: UnixMillis) -> bool {
     at <= call.now() && call.db.policy() == ExpiryPolicy::Delete
 }
@@ -392,7 +389,7 @@ fn hpexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
     reply_ends(call, |at| at)
 }
 
-/// Replies what `show` makes of the end of each field, or -1 without one, -2 without a field.
+/// Replies per field with `show(expiry time)`, -1 if it has no TTL, or -2 if it does not exist.
 fn reply_ends(call: &mut Call<'_>, show: impl Fn(i64) -> i64) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
@@ -437,7 +434,7 @@ fn hpersist(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// An option that says when something ends: `EX`, `PX`, `EXAT` or `PXAT`, with its number behind it.
+/// Parses `EX`, `PX`, `EXAT` or `PXAT`. Returns the unit and whether the time is absolute.
 fn span(call: &Call<'_>, index: usize) -> Option<(Unit, bool)> {
     let (unit, is_moment) = match call.argv.get(index)?.to_ascii_uppercase().as_slice() {
         b"EX" => (Unit::Seconds, false),
@@ -653,7 +650,7 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Sets fields that are over already: what is left is that they are gone.
+/// Handles an expiry time in the past by deleting the fields.
 fn end_at_once(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -672,7 +669,7 @@ fn end_at_once(
     Ok(())
 }
 
-/// Without its conditions, which held, and with a moment instead of a span.
+/// Propagates `HSETEX` without its conditions and with an absolute expiry time.
 fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words: &[&[u8]]) {
     let mut digits = itoa::Buffer::new();
     let count = digits.format(words.len() / 2).as_bytes();
@@ -686,7 +683,7 @@ fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words
         None if options.keeps_ttl => {
             command.extend([b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", count]);
         }
-        // What every version knows.
+        // Every version supports `HSET`.
         None => command.extend([b"HSET", key.bytes]),
     }
     command.extend(words);

@@ -1,6 +1,6 @@
-//! The HyperLogLog family: how many different elements there were, roughly, in little space.
+//! HyperLogLog commands: cardinality estimation in little memory.
 //!
-//! A HyperLogLog is a string with a form of its own; [`sketch`] knows it.
+//! A HyperLogLog is a string in the format that [`sketch`] implements.
 
 use slotward_keyspace::{ExpiryPolicy, Key};
 
@@ -19,12 +19,12 @@ const fn row(name: &'static str, arity: Arity, flags: Flags) -> Command {
     Command { name, arity, flags, group: Group::HyperLogLog, since: "2.8.9", ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::ADD)],
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
-        summary: "Notes elements in a HyperLogLog and tells whether that changed it.",
+        summary: "Adds elements to a HyperLogLog and returns whether it changed.",
         complexity: "O(1) for each element.",
         run: Run::Data(pfadd),
         script: "> PFADD h a b c\n1\n> PFADD h a\n0\n> PFADD new\n1\n> PFCOUNT h new\n3\n\
@@ -35,8 +35,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::from(1, Access::RW.and(Access::ACCESS))],
         args: &[Arg::key("key").multiple()],
-        summary: "Tells roughly how many different elements several HyperLogLogs have seen.",
-        complexity: "O(N) with the number of keys; a single one keeps its answer until it changes.",
+        summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
+        complexity: "O(N) with the number of keys; a single key's estimate is cached until it changes.",
         run: Run::Data(pfcount),
         script: "> PFADD a 1 2 3\n1\n> PFADD b 3 4\n1\n> PFCOUNT a\n3\n> PFCOUNT a b absent\n4\n\
             > PFCOUNT absent\n0\n",
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(2, Access::RW.and(Access::ACCESS))],
         args: &[Arg::string("subcommand"), Arg::key("key")],
-        summary: "Shows the registers of a HyperLogLog or its form, for tests.",
+        summary: "Shows the registers of a HyperLogLog or its encoding, for tests.",
         complexity: "O(1)",
         run: Run::Data(pfdebug),
         script: "> PFADD h a\n1\n> PFDEBUG ENCODING h\nsparse\n> PFDEBUG DECODE h\n\
@@ -82,7 +82,7 @@ impl From<sketch::Corrupt> for CmdError {
     }
 }
 
-/// What `look` makes of the sketch at the key, if there is one.
+/// Calls the closure with the sketch at `key`, if it exists.
 fn look<R>(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -94,7 +94,7 @@ fn look<R>(
     })
 }
 
-/// How many distinct elements have been seen, about: for commands that count without keeping.
+/// A cardinality estimator for commands that count elements without storing them.
 pub(crate) struct Estimate(Box<sketch::Registers>);
 
 impl Default for Estimate {
@@ -104,13 +104,13 @@ impl Default for Estimate {
 }
 
 impl Estimate {
-    /// Sees an element.
+    /// Adds an element.
     pub(crate) fn add(&mut self, element: &[u8]) {
         let (index, value) = sketch::place_of(element);
         self.0[index] = self.0[index].max(value);
     }
 
-    /// How many they were, with a standard error of 0.81 %.
+    /// Returns the estimated cardinality, with a standard error of 0.81 %.
     pub(crate) fn count(&self) -> u64 {
         sketch::estimate_registers(&self.0)
     }
@@ -119,8 +119,8 @@ impl Estimate {
 fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
     let places: Vec<(usize, u8)> = call.argv.from(2).iter().map(sketch::place_of).collect();
-    // Dense sketches are changed in place; the small sparse ones in a copy, for they may turn out
-    // to be damaged halfway.
+    // Dense sketches are updated in place. Sparse ones are small and are copied first, because
+    // corruption may be detected halfway.
     let raised = look(call, &key, |bytes| -> Result<_, CmdError> {
         if sketch::is_dense(bytes) {
             let lower = |(index, value): &(usize, u8)| sketch::dense_get(bytes, *index) < *value;
@@ -155,7 +155,7 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Raises registers; whether any was lower.
+/// Raises registers and returns whether any changed.
 fn raise_all(
     bytes: &mut Vec<u8>,
     places: &[(usize, u8)],
@@ -178,7 +178,7 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => sketch::estimate(bytes).map(|estimate| (estimate, true)),
     })?;
     let (estimate, is_new) = found.transpose()?.unwrap_or_default();
-    // A replica is told by its master what to keep.
+    // A replica updates the cached estimate only through replication.
     if is_new && call.db.policy() != ExpiryPolicy::Hide {
         call.db.string_edit(&key, |bytes| sketch::cache_estimate(bytes, estimate))?;
         call.effects.changed(1);
@@ -187,7 +187,7 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The highest registers of all keys of the call, and whether one of them is dense.
+/// Returns the per-register maximum over all keys, and whether any sketch is dense.
 fn merged(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdError> {
     let (mut all, mut dense) = (Box::new([0; sketch::REGISTERS]), false);
     for index in 1..call.argv.len() {
@@ -214,7 +214,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     sketch::forget_estimate(&mut new);
     call.db.string_edit(&key, |bytes| *bytes = new)?;
     call.effects.changed(1);
-    // Under this name also in Redis.
+    // Redis uses the same event name.
     call.notify(EventClass::STRING, "pfadd", key.bytes);
     call.reply.ok();
     Ok(())
@@ -283,14 +283,14 @@ fn pfselftest(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
 }
 
-/// What is wrong with the implementation, if something is.
+/// Returns a description of the first failure, if any.
 fn self_test(random: &mut Random) -> Option<String> {
     const ROUNDS: usize = 20;
     const ELEMENTS: u64 = 50_000;
     for _ in 0..ROUNDS {
         let mut model = Box::new([0u8; sketch::REGISTERS]);
         let mut bytes = sketch::empty();
-        sketch::make_dense(&mut bytes).expect("an empty sketch is whole");
+        sketch::make_dense(&mut bytes).expect("an empty sketch is valid");
         for (index, value) in model.iter_mut().enumerate() {
             *value = random.below(64) as u8;
             sketch::dense_raise(&mut bytes, index, *value);
@@ -301,7 +301,7 @@ fn self_test(random: &mut Random) -> Option<String> {
         }
     }
     let (mut sparse, mut dense) = (sketch::empty(), sketch::empty());
-    sketch::make_dense(&mut dense).expect("an empty sketch is whole");
+    sketch::make_dense(&mut dense).expect("an empty sketch is valid");
     let seed = random.next_u64();
     // Four times the standard error, as in Redis.
     let tolerance = 4.0 * 1.04 / (sketch::REGISTERS as f64).sqrt();

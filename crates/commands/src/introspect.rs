@@ -1,4 +1,4 @@
-//! `COMMAND` and its subcommands, made from the rows.
+//! `COMMAND` and its subcommands, generated from the command table.
 
 use slotward_resp::{Args, Reply};
 
@@ -121,7 +121,7 @@ fn spec_of(kind: &str, fields: &[(&str, i64)], reply: &mut Reply) {
     }
 }
 
-/// `COMMAND DOCS [name …]`; names that mean nothing are left out.
+/// `COMMAND DOCS [name …]`. Unknown names are skipped.
 pub fn command_docs(registry: &Registry, names: Args<'_>, reply: &mut Reply) {
     let ids: Vec<CommandId> = if names.is_empty() {
         registry.top().to_vec()
@@ -231,7 +231,7 @@ fn arg_docs(arg: &Arg, reply: &mut Reply) {
 /// `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN word]`, given what follows `LIST`.
 ///
 /// # Errors
-/// When the filter is none of these.
+/// If the filter is invalid.
 pub fn command_list(
     registry: &Registry,
     filter: Args<'_>,
@@ -265,7 +265,7 @@ pub fn command_list(
 /// `COMMAND GETKEYS name [arg …]`, given what follows `GETKEYS`.
 ///
 /// # Errors
-/// When the words name no command, are too few, or hold no keys.
+/// If the command is unknown, has the wrong arity or has no keys.
 pub fn command_getkeys(
     registry: &Registry,
     argv: Args<'_>,
@@ -276,7 +276,7 @@ pub fn command_getkeys(
     registry
         .keys_of(id, argv, &mut keys)
         .map_err(|error| CmdError::Other(error.to_string().into()))?;
-    // A script without keys is as it should be.
+    // A script may have no keys.
     if keys.is_empty() && !registry.flags(id).has(Flags::NO_MANDATORY_KEYS) {
         return Err(CmdError::text("ERR Invalid arguments specified for command"));
     }
@@ -288,7 +288,7 @@ pub fn command_getkeys(
 /// `COMMAND GETKEYSANDFLAGS name [arg …]`, given what follows `GETKEYSANDFLAGS`.
 ///
 /// # Errors
-/// When the words name no command, are too few, or hold no keys.
+/// If the command is unknown, has the wrong arity or has no keys.
 pub fn command_getkeysandflags(
     registry: &Registry,
     argv: Args<'_>,
@@ -338,7 +338,7 @@ pub fn help(container: &str, subcommands: &[Command], reply: &mut Reply) {
     }
 }
 
-/// An argument as people write it down: `[EX <seconds>]`, `NX | XX`, `<key> [<key> ...]`.
+/// Formats an argument's usage: `[EX <seconds>]`, `NX | XX`, `<key> [<key> ...]`.
 pub fn usage(arg: &Arg) -> String {
     let inner = |separator: &str| arg.args.iter().map(usage).collect::<Vec<_>>().join(separator);
     let body = match arg.kind {

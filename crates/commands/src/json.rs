@@ -1,11 +1,10 @@
-//! `JSON.…`: documents, and paths into them.
+//! `JSON.*` commands.
 //!
-//! A path that begins with `$` stands for all that it finds, and commands reply an array for it. Any other
-//! path is of the older dialect: one value is replied, or an error if there is none.
+//! A path that starts with `$` selects all matches, and commands reply with an array. Any other
+//! path is a legacy path: the reply is a single value, or an error if nothing matches.
 //!
-//! A command reads first: it finds the places that its path names and works out what changes there. Then
-//! it changes the document at once, or not at all. Replies and errors are those of Redis's module, of which
-//! many have no `ERR` in front.
+//! A command first resolves its path and computes the changes, then applies them atomically.
+//! Replies and errors match RedisJSON; many errors have no `ERR` prefix.
 
 pub(crate) mod array;
 pub(crate) mod document;
@@ -74,17 +73,17 @@ fn utf_8(bytes: &[u8]) -> Result<&str, CmdError> {
     std::str::from_utf8(bytes).map_err(|_| NO_UTF_8)
 }
 
-/// The text of the path at `index`; the whole document if there is none.
+/// Returns the path argument at `index`, defaulting to the root.
 fn path_text(argv: Args<'_>, index: usize) -> Result<&str, CmdError> {
     argv.get(index).map_or(Ok("."), utf_8)
 }
 
-/// The packed value of a JSON text.
+/// Parses JSON text into a packed value.
 fn value(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
     Ok(parse(utf_8(bytes)?)?)
 }
 
-/// The same where the error of the text comes behind `ERR`.
+/// Like `value`, but prefixes parse errors with `ERR`.
 fn value_or_err(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
     let told = |error: ParseError| CmdError::Other(format!("ERR {error}").into());
     parse(utf_8(bytes)?).map_err(told)
@@ -95,26 +94,26 @@ fn find<'d>(db: &'d mut Db<'_>, key: &Key<'_>) -> Result<Option<&'d Document>, C
     db.json(key).map_err(|_| WRONG_TYPE)
 }
 
-/// The error of an older path that leads to nothing, or nothing of the right type.
+/// The error for a legacy path with no match of the required type.
 fn no_path(path: &str, what: &str) -> CmdError {
     CmdError::Other(format!("ERR Path '{path}' does not exist{what}").into())
 }
 
-/// The error of an older path that leads to a value of another type.
+/// The error for a legacy path that matches a value of the wrong type.
 fn unexpected(expected: &str, found: &str) -> CmdError {
     let text =
         format!("WRONGTYPE wrong type of path value - expected {expected} but found {found}");
     CmdError::Other(text.into())
 }
 
-/// Fails if a reply of so many bytes is longer than a string may be.
+/// Fails if the reply would exceed the maximum string size.
 fn fits(reply_bytes: usize, settings: &DataSettings) -> Result<(), CmdError> {
     const TOO_LONG: CmdError =
         CmdError::text("ERR reply exceeds maximum allowed size (proto-max-bulk-len)");
     if reply_bytes <= settings.string_bytes_max { Ok(()) } else { Err(TOO_LONG) }
 }
 
-/// Makes the changes to the document at the key, and tells of them.
+/// Applies the changes to the document at `key` and records the effects.
 fn apply(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -127,7 +126,7 @@ fn apply(
     change(call, key, event, |document| changes.apply(document))
 }
 
-/// Changes the document at the key, which is there, and tells of it.
+/// Modifies the existing document at `key` and records the effects.
 fn change(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -143,13 +142,13 @@ fn change(
     Ok(())
 }
 
-/// Tells that the document at the key has changed.
+/// Records a change and emits the keyspace event.
 fn told(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
     call.effects.changed(1);
     call.notify(EventClass::MODULE, event, key.bytes);
 }
 
-/// Where a path leads in the document that a command is to change.
+/// A resolved path in the document to modify.
 struct Target<'a> {
     key: Key<'a>,
     path: Path<'a>,
@@ -157,7 +156,7 @@ struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Finds the path at an index of the arguments; the whole document, if there is none.
+    /// Resolves the path argument at `index`, defaulting to the root.
     fn at(call: &mut Call<'a>, index: usize) -> Result<Target<'a>, CmdError> {
         let text = path_text(call.argv, index)?;
         Target::find(call, text)
@@ -172,8 +171,8 @@ impl<'a> Target<'a> {
         Ok(Target { key, path, places })
     }
 
-    /// What `one` says of each value that was found: `None` where the type does not fit. `changes` get what
-    /// it changes.
+    /// Calls `one` on each match and collects its results and changes. `None` means a type
+    /// mismatch.
     fn each<T>(
         &self,
         call: &mut Call<'a>,
@@ -189,7 +188,7 @@ impl<'a> Target<'a> {
         Ok((results, changes))
     }
 
-    /// Replies what became of each value; for an older path only of the last one that fitted.
+    /// Replies with each result, or for a legacy path with the last one of the right type.
     fn reply<T>(
         &self,
         call: &mut Call<'a>,

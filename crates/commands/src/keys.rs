@@ -1,88 +1,88 @@
-//! Where the keys stand among a command's arguments, and what is done to them.
+//! Key specifications: the positions of a command's keys and their access flags.
 
 use slotward_resp::Args;
 
-/// A group of keys: where it begins, how the keys follow each other, how they are used.
+/// A key specification: locates a group of keys and describes their use.
 #[derive(Debug, Clone, Copy)]
 pub struct Keys {
-    /// Where the group begins.
+    /// The start of the group (`begin_search`).
     pub begin: Begin,
-    /// How the keys are found from there.
+    /// The layout of the keys from there (`find_keys`).
     pub find: Find,
-    /// What is done to them.
+    /// Access flags.
     pub access: Access,
 }
 
-/// Where a group of keys begins.
+/// The start of a group of keys.
 #[derive(Debug, Clone, Copy)]
 pub enum Begin {
     /// At this index of the arguments (0 is the command's name).
     Index(u16),
-    /// After this word, which is looked for from an index on (a negative one counts from the end
-    /// and looks towards the start).
+    /// After a keyword, searched for from an index. A negative index counts from the end and
+    /// searches backwards.
     Keyword {
-        /// The word, compared without regard to case.
+        /// The case-insensitive keyword.
         word: &'static str,
-        /// Where the search starts.
+        /// The index at which the search starts.
         from: i16,
     },
-    /// Nowhere that a client could work out, nor we before the command runs.
+    /// Unknown until the command runs.
     Unknown,
-    /// Where this function says. It calls back with the index of every key, and returns whether the
-    /// arguments made sense. Clients are told these specifications instead, which find the keys of
-    /// most calls; if there are none, that the place is unknown.
+    /// Located by a function that reports each key index and returns whether the arguments are
+    /// valid. Clients get the given approximate specifications instead, or `unknown` if there are
+    /// none.
     Computed(fn(Args<'_>, &mut dyn FnMut(usize)) -> bool, &'static [Keys]),
 }
 
-/// How the keys of a group follow each other.
+/// The layout of the keys in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Find {
     /// From the beginning to `last`, every `step`th argument.
     Range {
-        /// Distance of the last one from the first; negative ones count from the end of the
-        /// arguments, -1 being the last.
+        /// Offset of the last key from the first. Negative values count from the end, -1 being the
+        /// last argument.
         last: i16,
-        /// Distance of two neighbours.
+        /// Stride between keys.
         step: u16,
         /// With `last` -1: 0 and 1 mean all, 2 the first half of what remains, and so on.
         limit: u16,
     },
-    /// As many as an argument says.
+    /// An argument gives the number of keys.
     KeyNum {
-        /// Distance of the number from the beginning.
+        /// Offset of the count from the start.
         number: u16,
-        /// Distance of the first key from the beginning.
+        /// Offset of the first key from the start.
         first: u16,
-        /// Distance of two neighbours.
+        /// Stride between keys.
         step: u16,
     },
-    /// Not in any way a client could work out.
+    /// Cannot be determined by a client.
     Unknown,
 }
 
-/// What a command does to a key: one of `RO`, `RW`, `OW`, `RM` for the value's container, and what
-/// it does to the user's data in it.
+/// Key access flags: one of `RO`, `RW`, `OW` and `RM` for the value as a whole, plus the operations
+/// on its user data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access(u16);
 
 impl Access {
-    /// Only reads the value or facts about it.
+    /// Only reads the value or its metadata.
     pub const RO: Access = Access(1);
     /// Reads and changes the value.
     pub const RW: Access = Access(1 << 1);
-    /// Replaces the value without regard to what it was.
+    /// Overwrites the value.
     pub const OW: Access = Access(1 << 2);
     /// Removes the key.
     pub const RM: Access = Access(1 << 3);
     /// Returns, copies or uses the user's data.
     pub const ACCESS: Access = Access(1 << 4);
-    /// Changes data depending on or in place of what was there.
+    /// Updates or replaces existing data.
     pub const UPDATE: Access = Access(1 << 5);
-    /// Adds data and changes none that is there.
+    /// Adds data without modifying existing data.
     pub const INSERT: Access = Access(1 << 6);
     /// Removes data.
     pub const DELETE: Access = Access(1 << 7);
-    /// Is no key, though it is routed like one (a shard channel).
+    /// Not a key, but routed like one (a shard channel).
     pub const NOT_KEY: Access = Access(1 << 8);
     /// There may be more keys than the specification finds.
     pub const INCOMPLETE: Access = Access(1 << 9);
@@ -91,9 +91,9 @@ impl Access {
 
     /// Returns data: `GET`.
     pub const READ: Access = Access::RO.and(Access::ACCESS);
-    /// Reads facts only: `STRLEN`, `EXISTS`, `TTL`.
+    /// Reads only metadata: `STRLEN`, `EXISTS`, `TTL`.
     pub const PEEK: Access = Access::RO;
-    /// Sets a value whatever was there: `MSET`, the target of `…STORE`.
+    /// Overwrites the value: `MSET`, the destination of `…STORE`.
     pub const OVERWRITE: Access = Access::OW.and(Access::UPDATE);
     /// Changes the value and returns some of it: `INCR`, `GETSET`.
     pub const READ_UPDATE: Access = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
@@ -101,14 +101,14 @@ impl Access {
     pub const CHANGE: Access = Access::RW.and(Access::UPDATE);
     /// Adds to the value: `LPUSH`, `SADD`.
     pub const ADD: Access = Access::RW.and(Access::INSERT);
-    /// Takes from the value: `HDEL`, `SREM`.
+    /// Removes elements: `HDEL`, `SREM`.
     pub const TRIM: Access = Access::RW.and(Access::DELETE);
-    /// Takes from the value and returns it: `LPOP`.
+    /// Removes and returns elements: `LPOP`.
     pub const POP: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);
     /// Removes the key: `DEL`.
     pub const REMOVE: Access = Access::RM.and(Access::DELETE);
 
-    /// Both sets.
+    /// Returns the union.
     #[must_use]
     pub const fn and(self, other: Access) -> Access {
         Access(self.0 | other.0)
@@ -119,7 +119,7 @@ impl Access {
         self.0 & other.0 == other.0
     }
 
-    /// The set without what is in `other`.
+    /// Returns the difference.
     #[must_use]
     pub const fn without(self, other: Access) -> Access {
         Access(self.0 & !other.0)
@@ -160,7 +160,7 @@ impl Keys {
         Keys { begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, access }
     }
 
-    /// Keys that follow their number, which is at an index.
+    /// Keys preceded by their count at `index`.
     pub const fn counted(index: u16, access: Access) -> Keys {
         Keys {
             begin: Begin::Index(index),
@@ -169,7 +169,7 @@ impl Keys {
         }
     }
 
-    /// One key after a word that is looked for from an index on.
+    /// One key after a keyword, searched for starting at `from`.
     pub const fn after(word: &'static str, from: i16, access: Access) -> Keys {
         Keys {
             begin: Begin::Keyword { word, from },
@@ -178,12 +178,13 @@ impl Keys {
         }
     }
 
-    /// All keys after a word that is looked for from an index on.
+    /// All keys after a keyword, searched for starting at `from`.
     pub const fn from_after(word: &'static str, from: i16, access: Access) -> Keys {
         Keys::part_after(word, from, 0, access)
     }
 
-    /// Keys after a word, as the first of `limit` equal parts of what remains (`XREAD STREAMS`: 2).
+    /// Keys after a keyword: the first 1/`limit` of the remaining arguments (2 for
+    /// `XREAD STREAMS`).
     pub const fn part_after(word: &'static str, from: i16, limit: u16, access: Access) -> Keys {
         Keys {
             begin: Begin::Keyword { word, from },
@@ -192,7 +193,7 @@ impl Keys {
         }
     }
 
-    /// Keys that no client can work out.
+    /// Keys that clients cannot determine.
     pub const fn unknown(access: Access) -> Keys {
         Keys { begin: Begin::Unknown, find: Find::Unknown, access }
     }
@@ -205,7 +206,7 @@ impl Keys {
         Keys::computed_as(locate, access, &[])
     }
 
-    /// The same, with what clients are told.
+    /// Like `computed`, with approximate specifications for clients.
     pub const fn computed_as(
         locate: fn(Args<'_>, &mut dyn FnMut(usize)) -> bool,
         access: Access,
@@ -214,7 +215,7 @@ impl Keys {
         Keys { begin: Begin::Computed(locate, told), find: Find::Unknown, access }
     }
 
-    /// What clients are told of this group.
+    /// The specifications reported to clients.
     pub fn told(&self) -> &[Keys] {
         match self.begin {
             Begin::Computed(_, told) if !told.is_empty() => told,
@@ -222,8 +223,8 @@ impl Keys {
         }
     }
 
-    /// Calls `found` with the index of every key of the group in `argv`. False if the arguments do
-    /// not hold what the specification says (a count that is no number or too large).
+    /// Calls `found` with the index of each key. Returns false if the arguments violate the
+    /// specification, such as a non-numeric or oversized count.
     pub fn locate(&self, argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
         let argc = argv.len();
         let begin = match self.begin {
@@ -237,7 +238,7 @@ impl Keys {
         };
         let (first, last, step) = match self.find {
             Find::Range { last, step, limit } => {
-                // Parts that are not equal name no keys as they should.
+                // The remaining arguments must divide evenly.
                 if limit > 1 && !argc.saturating_sub(begin).is_multiple_of(limit.into()) {
                     return false;
                 }

@@ -13,7 +13,7 @@ struct Options {
     match_len_min: usize,
 }
 
-/// One run of equal bytes: last and first index in each string.
+/// A matching run: its first and last index in each string.
 struct Match {
     a: (usize, usize),
     b: (usize, usize),
@@ -28,8 +28,8 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<(), CmdError> {
             "ERR If you want both the length and indexes, please just use IDX.",
         ));
     }
-    // As much as Redis's table would take; ours has a bit where that has four bytes. It also bounds how
-    // long others of this thread wait.
+    // Limit by the size of Redis's table, which uses four bytes per cell where ours uses one bit.
+    // This also bounds how long the worker stalls.
     let bytes = (a.len() as u128 + 1) * (b.len() as u128 + 1) * 4;
     if bytes > call.settings.string_bytes_max as u128 {
         return Err(CmdError::text(
@@ -78,8 +78,8 @@ fn options(call: &Call<'_>) -> Result<Options, CmdError> {
     Ok(options)
 }
 
-/// Goes through `a`, and shows after each byte how the length grows along `b`: bit `j` is clear where byte
-/// `j` makes the common subsequence longer. Sixty-four places at a time (Hyyrö 2004). Gives the last row.
+/// Bit-parallel LCS, 64 cells at a time (Hyyrö 2004). Calls `row_done` after each byte of `a`; bit
+/// `j` is clear if `b[j]` increases the LCS length. Returns the last row.
 fn grow(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64> {
     let width = b.len().div_ceil(64);
     let mut places: [Option<Vec<u64>>; 256] = [const { None }; 256];
@@ -108,7 +108,7 @@ fn length(a: &[u8], b: &[u8]) -> usize {
     grow(a, b, |_| {}).iter().map(|bits| bits.count_zeros() as usize).sum()
 }
 
-/// All rows of [`grow`].
+/// All rows of [`compute_rows`].
 struct Growth {
     rows: Vec<u64>,
     width: usize,
@@ -122,7 +122,7 @@ impl Growth {
         Growth { rows, width }
     }
 
-    /// Whether the length for the first `i` bytes of one string grows with the `j`th of the other.
+    /// Whether the `j`th byte of `b` increases the LCS length for the first `i` bytes of `a`.
     fn grows(&self, i: usize, j: usize) -> bool {
         self.rows[(i - 1) * self.width + (j - 1) / 64] & (1 << ((j - 1) % 64)) == 0
     }
@@ -145,7 +145,7 @@ impl Growth {
                     _ => matches.push(Match { a: (i, i), b: (j, j) }),
                 }
             } else if self.grows(i, j) {
-                // Not by this byte, which is another: it did so before.
+                // The bytes differ, so the increase comes from an earlier row.
                 i -= 1;
             } else {
                 j -= 1;
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The table as everybody knows it.
+    /// The textbook dynamic programming table.
     fn lengths(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {
         let mut table = vec![vec![0; b.len() + 1]; a.len() + 1];
         for (i, x) in a.iter().enumerate() {

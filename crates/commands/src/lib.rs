@@ -1,13 +1,13 @@
 //! The command table, and the handlers of the commands that work on data.
 //!
-//! One [`Command`] row is all that the system knows of a command: from it follow lookup, arity,
-//! routing by key, what a replica or a full node refuses, `COMMAND` and its relatives, and the test
-//! that runs its script. Handlers of this crate are functions of a [`Call`]: arguments, the slots
-//! that are locked for them, the time, a seed; they do no I/O and never wait. Rows of commands about
-//! the node itself (`INFO`, `CLUSTER`…) come from the server, which gives them to
-//! [`Registry::new`]; [`Run::Node`] says so.
+//! A [`Command`] entry fully describes a command. It drives lookup, arity checks, key routing,
+//! replica and out-of-memory checks, `COMMAND` introspection, and the test that runs its example
+//! script. Handlers in this crate are functions of a [`Call`] (arguments, locked slots, time and
+//! seed); they do no I/O and never block. The server passes its own commands (`INFO`, `CLUSTER`…)
+//! to [`Registry::new`], marked [`Run::Node`].
 //!
-//! **Invariant:** nobody outside a row asks which command this is by name; policy is a flag.
+//! **Invariant:** code outside the table never matches on command names; policy is expressed as
+//! flags.
 
 mod arg;
 mod array;
@@ -85,7 +85,7 @@ pub use slotward_timeseries::{
     Settings as SeriesSettings,
 };
 
-/// All data commands, family by family.
+/// All data commands, by group.
 pub fn all() -> impl Iterator<Item = &'static Command> {
     [
         string::COMMANDS,

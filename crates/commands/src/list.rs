@@ -1,4 +1,4 @@
-//! The list family; those that wait are in [`blocking`].
+//! List commands. The blocking ones are in [`blocking`].
 
 pub(crate) mod blocking;
 pub(crate) mod several;
@@ -28,13 +28,13 @@ const fn list_command(name: &'static str, arity: Arity, flags: Flags) -> Command
     Command { name, arity, flags, group: Group::List, ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "1.0.0",
-        summary: "Puts elements before the first one of a list, one after another.",
+        summary: "Pushes elements onto the head of a list, one after another.",
         complexity: "O(1) for each element.",
         history: SEVERAL,
         run: Run::Data(lpush),
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "1.0.0",
-        summary: "Puts elements after the last one of a list.",
+        summary: "Pushes elements onto the tail of a list.",
         complexity: "O(1) for each element.",
         history: SEVERAL,
         run: Run::Data(rpush),
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "2.2.0",
-        summary: "Puts elements before the first one of a list that exists.",
+        summary: "Pushes elements onto the head of an existing list.",
         complexity: "O(1) for each element.",
         history: &[("4.0.0", "Several elements.")],
         run: Run::Data(lpushx),
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "2.2.0",
-        summary: "Puts elements after the last one of a list that exists.",
+        summary: "Pushes elements onto the tail of an existing list.",
         complexity: "O(1) for each element.",
         history: &[("4.0.0", "Several elements.")],
         run: Run::Data(rpushx),
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP)],
         args: KEY_COUNT,
         since: "1.0.0",
-        summary: "Takes elements from the beginning of a list.",
+        summary: "Pops elements from the head of a list.",
         complexity: "O(N) with the number of elements returned.",
         history: &[("6.2.0", "A count.")],
         run: Run::Data(lpop),
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP)],
         args: KEY_COUNT,
         since: "1.0.0",
-        summary: "Takes elements from the end of a list, the last one first.",
+        summary: "Pops elements from the tail of a list, the last one first.",
         complexity: "O(N) with the number of elements returned.",
         history: &[("6.2.0", "A count.")],
         run: Run::Data(rpop),
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[Arg::key("key")],
         since: "1.0.0",
-        summary: "Tells how many elements a list has.",
+        summary: "Counts the elements of a list.",
         run: Run::Data(llen),
         script: "> RPUSH l a b c\n3\n> LLEN l\n3\n> LLEN absent\n0\n",
         ..list_command("llen", Arity::Exactly(2), Flags::READ.and(Flags::FAST))
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[Arg::key("key"), Arg::integer("index")],
         since: "1.0.0",
         summary: "Returns the element at a position; negative positions count from the end.",
-        complexity: "O(N) with the number of pieces before the element.",
+        complexity: "O(N) with the number of list nodes before the element.",
         run: Run::Data(lindex),
         script: "> RPUSH l a b c\n3\n> LINDEX l 0\na\n> LINDEX l -1\nc\n> LINDEX l 3\n(nil)\n",
         ..list_command("lindex", Arity::Exactly(3), Flags::READ)
@@ -122,8 +122,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), Arg::integer("index"), Arg::string("element")],
         since: "1.0.0",
-        summary: "Puts an element in the place of the one at a position.",
-        complexity: "O(N) with the number of pieces before the element.",
+        summary: "Replaces the element at an index.",
+        complexity: "O(N) with the number of list nodes before the element.",
         run: Run::Data(lset),
         script: "> RPUSH l a b\n2\n> LSET l 1 x\nOK\n> LRANGE l 0 -1\n1) a\n2) x\n> LSET l 2 y\n\
             (error) ERR index out of range\n> LSET absent 0 y\n(error) ERR no such key\n",
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::string("element"),
         ],
         since: "2.2.0",
-        summary: "Puts an element before or after the first one that equals the pivot.",
+        summary: "Inserts an element before or after the first occurrence of the pivot.",
         complexity: "O(N) with the number of elements before the pivot.",
         run: Run::Data(linsert),
         script: "> RPUSH l a c\n2\n> LINSERT l BEFORE c b\n3\n> LINSERT l after x y\n-1\n\
@@ -150,8 +150,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         since: "1.0.0",
-        summary: "Returns the elements between two positions, both included.",
-        complexity: "O(S+N) with the pieces before the first element and the number returned.",
+        summary: "Returns the elements between two indexes, inclusive.",
+        complexity: "O(S+N) with S list nodes skipped and N elements returned.",
         run: Run::Data(lrange),
         script: "> RPUSH l a b c\n3\n> LRANGE l 0 0\n1) a\n> LRANGE l -2 -1\n1) b\n2) c\n\
             > LRANGE l 5 10\n(empty array)\n",
@@ -161,7 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::integer("count"), Arg::string("element")],
         since: "1.0.0",
-        summary: "Removes elements that equal the given one: the first ones, the last ones, or all.",
+        summary: "Removes the first N, the last N or all occurrences of an element.",
         complexity: "O(N) with the length of the list.",
         run: Run::Data(lrem),
         script: "> RPUSH l a b a c a\n5\n> LREM l -1 a\n1\n> LRANGE l 0 -1\n1) a\n2) b\n3) a\n4) c\n\
@@ -172,7 +172,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         since: "1.0.0",
-        summary: "Keeps only the elements between two positions, both included.",
+        summary: "Keeps only the elements between two indexes, inclusive.",
         complexity: "O(N) with the number of elements removed.",
         run: Run::Data(ltrim),
         script: "> RPUSH l a b c d\n4\n> LTRIM l 1 -2\nOK\n> LRANGE l 0 -1\n1) b\n2) c\n\
@@ -189,7 +189,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("len").token("MAXLEN").optional(),
         ],
         since: "6.0.6",
-        summary: "Tells at which positions an element stands.",
+        summary: "Finds the indexes of an element in a list.",
         complexity: "O(N) with the number of elements compared.",
         run: Run::Data(lpos),
         script: "> RPUSH l a b c a b c\n6\n> LPOS l c\n2\n> LPOS l c RANK -1\n5\n\
@@ -208,7 +208,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::one_of("whereto", SIDES),
         ],
         since: "6.2.0",
-        summary: "Takes an element from one end of a list and puts it at an end of a list.",
+        summary: "Moves an element from either end of the source list to either end of the destination.",
         run: Run::Data(lmove),
         script: "> RPUSH {l}1 a b\n2\n> LMOVE {l}1 {l}2 LEFT RIGHT\na\n> LMOVE {l}1 {l}1 LEFT LEFT\nb\n\
             > LMOVE {l}3 {l}2 LEFT LEFT\n(nil)\n> LMOVE {l}1 {l}2 UP LEFT\n(error) ERR syntax error\n",
@@ -218,7 +218,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1)],
         since: "1.2.0",
-        summary: "Takes the last element of a list and puts it before the first one of a list.",
+        summary: "Moves an element from the tail of the source list to the head of the destination.",
         deprecated: Some(Deprecated {
             since: "6.2.0",
             replaced_by: "`LMOVE` with `RIGHT` and `LEFT`",
@@ -236,7 +236,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("count").token("COUNT").optional(),
         ],
         since: "7.0.0",
-        summary: "Takes elements from the first list of several that has any.",
+        summary: "Pops elements from the first non-empty list.",
         complexity: "O(N+M) with the number of keys and of elements returned.",
         run: Run::Data(lmpop),
         script: "> RPUSH {l}2 a b c\n3\n> LMPOP 2 {l}1 {l}2 LEFT COUNT 2\n1) {l}2\n2) 1) a\n   2) b\n\
@@ -348,7 +348,7 @@ fn pop_one(call: &mut Call<'_>, key: &Key<'_>, end: End) -> Result<(), CmdError>
     Ok(())
 }
 
-/// Takes up to `count` elements of a list that exists and replies them as an array; how many.
+/// Pops up to `count` elements from an existing list, replies with them and returns their number.
 fn pop_many(call: &mut Call<'_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, CmdError> {
     let list = call.db.list_mut(key)?.ok_or(CmdError::NoSuchKey)?;
     let count = count.min(list.len());
@@ -379,14 +379,13 @@ fn llen(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The index that a position means in a list of `len` elements, if it is inside.
+/// Resolves a possibly negative position to an index, if it is in bounds.
 fn index_of(position: i64, len: usize) -> Option<usize> {
     let index = if position < 0 { position.checked_add(len as i64)? } else { position };
     usize::try_from(index).ok().filter(|index| *index < len)
 }
 
-/// The indexes that two inclusive positions mean in a sequence of `len`: first and one past last.
-/// Empty ranges come out as `(0, 0)`.
+/// Converts inclusive positions to a half-open index range within `len`. Empty ranges are `(0, 0)`.
 pub(crate) fn range_of(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let end = len as i64;
     let from_end =
@@ -623,7 +622,7 @@ fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
     let list = call.db.list_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
     let element = list.pop_with(from, |item| item.to_vec()).ok_or(CmdError::NoSuchKey)?;
     list.shrink(limits);
-    // The element goes in before an emptied source goes away: they may be the same key.
+    // Push before deleting an emptied source, since both may be the same key.
     call.db.list_or_new(&target)?.push(to, &element, limits);
     call.notify(EventClass::LIST, push_event(to), target.bytes);
     call.notify(EventClass::LIST, pop_event(from), source.bytes);
@@ -635,7 +634,7 @@ fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// `numkeys key…` at `index`: the index after the keys.
+/// Parses `numkeys key…` at `index` and returns the index after the keys.
 pub(crate) fn after_keys(call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
     let count = call.int(index).ok().filter(|count| *count > 0);
     let count = count.ok_or(CmdError::NumkeysNotPositive)?;
@@ -672,7 +671,7 @@ fn parse_pop_many(
     Ok((index + 1..after, end, count))
 }
 
-/// Takes elements from the first of these keys that has any. False if none has.
+/// Pops from the first non-empty list. Returns false if there is none.
 fn pop_many_of(
     call: &mut Call<'_>,
     keys: std::ops::Range<usize>,

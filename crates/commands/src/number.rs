@@ -1,9 +1,9 @@
-//! Numbers as clients write them.
+//! Parsing and formatting of numeric arguments.
 
 use std::fmt;
 
-/// A 64-bit integer in its one canonical form: no sign but `-`, no leading zero, no blank. What is
-/// not written so is no number to Redis either, which is why it can be stored as one.
+/// Parses a canonical 64-bit integer: no `+`, leading zeros or whitespace. Redis is equally strict,
+/// so such strings can be stored as integers losslessly.
 #[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -31,10 +31,11 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// A double: decimal with or without an exponent, `inf`, `+inf`, `-inf`, `infinity`. `nan` is none.
+/// Parses a decimal with an optional exponent, or `inf`, `+inf`, `-inf` or `infinity`. Rejects
+/// `nan`.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    // What is too large or too small for a double is no number to Redis, unless it is called so.
+    // Redis rejects overflow and underflow, but accepts an explicit infinity.
     let is_named = text.iter().any(|byte| matches!(byte, b'i' | b'I'));
     let has_value = || {
         let mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
@@ -44,15 +45,15 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     (!number.is_nan() && !out_of_range).then_some(number)
 }
 
-/// A number of `INCRBYFLOAT`: exact to 17 digits behind the point where it can be.
+/// An `INCRBYFLOAT` operand, exact to 17 decimal places where possible.
 ///
-/// Redis computes these with 80-bit floats and prints 17 digits; decimal arithmetic gives the same
-/// text for what people write, on every machine.
+/// Redis uses 80-bit floats and prints 17 digits. Decimal arithmetic gives the same text for
+/// typical input on every platform.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Decimal {
     /// The value times 10^17.
     Exact(i128),
-    /// A value that is too large for that.
+    /// A value too large for `Exact`.
     Float(f64),
 }
 
@@ -60,7 +61,7 @@ const FRACTION_DIGITS: usize = 17;
 const SCALE: i128 = 100_000_000_000_000_000;
 
 impl Decimal {
-    /// The number that this text writes.
+    /// Parses a decimal number.
     pub fn parse(text: &[u8]) -> Option<Decimal> {
         let float = parse_double(text)?;
         Some(exact(text).unwrap_or(Decimal::Float(float)))
@@ -77,16 +78,16 @@ impl Decimal {
         sum.is_finite().then_some(Decimal::Float(sum))
     }
 
-    /// Whether it is no infinity.
+    /// Whether the value is finite.
     pub fn is_finite(self) -> bool {
         self.to_f64().is_finite()
     }
 
-    /// Its opposite.
+    /// Returns the negation.
     #[must_use]
     pub(crate) fn negated(self) -> Decimal {
         match self {
-            // The smallest number has no opposite of its kind.
+            // Negating `i128::MIN` overflows.
             Decimal::Exact(scaled) => match scaled.checked_neg() {
                 Some(scaled) => Decimal::Exact(scaled),
                 None => Decimal::Float(-self.to_f64()),
@@ -103,7 +104,7 @@ impl Decimal {
         }
     }
 
-    /// The double that is nearest.
+    /// Converts to the nearest double.
     pub(crate) fn to_f64(self) -> f64 {
         match self {
             Decimal::Exact(scaled) => scaled as f64 / SCALE as f64,

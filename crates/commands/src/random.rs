@@ -1,11 +1,11 @@
-//! The randomness of handlers: small, seeded, passed in.
+//! A small seeded PRNG that is passed to handlers.
 
-/// A generator of numbers that look random and repeat under the same seed. Not for secrets.
+/// A deterministic pseudorandom number generator. Not cryptographically secure.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// The generator of this seed.
+    /// Creates a generator from a seed.
     pub const fn new(seed: u64) -> Random {
         Random(seed)
     }
@@ -24,7 +24,7 @@ impl Random {
     /// # Panics
     /// If `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a random number below zero was asked for");
+        assert!(bound > 0, "the bound must be positive");
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }

@@ -1,11 +1,11 @@
-//! Random commands: none may panic, touch a key that it does not name, or leave a replica with other
-//! data than its master.
+//! Fuzz tests: no command may panic, touch an undeclared key, or make a replica diverge from its
+//! master.
 
 use crate::command::Group;
 use crate::random::Random;
 use crate::testing::{Node, Words};
 
-/// Runs commands of these rows on a node and its replica. How many commands changed anything.
+/// Runs random commands on a node and its replica. Returns the number that changed data.
 fn follow(words: &Words, seed: u64) -> usize {
     let mut random = Random::new(seed);
     let mut node = Node::new(seed, 1_700_000_000_000);
@@ -32,7 +32,7 @@ fn replicas_follow_random_commands() {
     assert!(propagated > 60 * 20, "the run was dull: {propagated} commands changed anything");
 }
 
-/// A family that no server at hand can be compared with.
+/// No reference server is available for array commands.
 #[test]
 fn replicas_follow_random_commands_on_arrays() {
     let words = Words::of(|command| command.group == Group::Array || command.name == "copy");

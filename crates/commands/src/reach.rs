@@ -1,27 +1,27 @@
-//! What a command reaches beyond the keys that stand in its row: channels, databases, keys that only
-//! its options name. From it follow the permissions that a user needs.
+//! The resources that a command accesses besides its declared keys: channels, databases and keys
+//! derived from options. Used for ACL checks.
 
 use slotward_resp::Args;
 
 use crate::keys::Access;
 
-/// What a command reaches, as far as flags and key specifications do not tell.
+/// Accesses not described by a command's flags and key specifications.
 #[derive(Debug, Clone, Copy)]
 pub struct Reach {
-    /// The channels that it publishes to or listens to.
+    /// The channels that it publishes or subscribes to.
     pub channels: Channels,
-    /// The databases that it works in.
+    /// The databases that it accesses.
     pub databases: Databases,
-    /// What it does to its keys, where that depends on the arguments ([`Access::VARIABLE`]).
+    /// Computes key access flags that depend on the arguments ([`Access::VARIABLE`]).
     pub access: Option<fn(Args<'_>) -> Access>,
-    /// The option by which it reads keys that no argument names, if these arguments hold one.
+    /// Returns the option, if present, that makes it read undeclared keys.
     pub any_key: Option<fn(Args<'_>) -> Option<&'static str>>,
 }
 
-/// Where the channels stand among a command's arguments. Who stops listening needs no permission.
+/// Positions of a command's channel arguments. Unsubscribing needs no permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channels {
-    /// It has none.
+    /// No channels.
     None,
     /// One, at this index.
     At(u16),
@@ -31,18 +31,18 @@ pub enum Channels {
     Patterns(u16),
 }
 
-/// Which databases a command works in.
+/// The databases that a command accesses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Databases {
-    /// The connection's, if it has to do with data at all.
+    /// The selected database, if the command accesses data.
     Own,
-    /// Those that these arguments name, and no other.
+    /// Only the databases named by these arguments.
     At(&'static [u16]),
-    /// The connection's, and the one that this argument names.
+    /// The selected database and the one named by this argument.
     OwnAndAt(u16),
-    /// The connection's, and the one after this word, which is looked for from an index on.
+    /// The selected database and the one after this keyword, searched for from an index.
     OwnAndAfter(&'static str, u16),
-    /// All that there are.
+    /// All databases.
     All,
 }
 
@@ -61,12 +61,12 @@ impl Reach {
         Reach { databases, ..Reach::KEYS }
     }
 
-    /// Keys to which the arguments decide what is done.
+    /// Key access flags that depend on the arguments.
     pub const fn access(access: fn(Args<'_>) -> Access) -> Reach {
         Reach { access: Some(access), ..Reach::KEYS }
     }
 
-    /// Keys that options name.
+    /// Keys derived from options.
     pub const fn any_key(option: fn(Args<'_>) -> Option<&'static str>) -> Reach {
         Reach { any_key: Some(option), ..Reach::KEYS }
     }

@@ -1,4 +1,4 @@
-//! All commands of a node, found by name, and what follows from a row when it is used.
+//! The command registry: lookup by name, and properties derived from the command table.
 
 use slotward_resp::Args;
 
@@ -12,27 +12,27 @@ use crate::keys::{Access, Begin, Find, Keys};
 pub struct CommandId(pub u16);
 
 impl CommandId {
-    /// To index with.
+    /// Returns the ID as an array index.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 }
 
-/// What a command's words name.
+/// The result of a command lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// This command. A container stands for itself when its second word is missing.
+    /// A known command. A container without a subcommand resolves to itself.
     Command(CommandId),
-    /// No command.
+    /// An unknown command.
     Unknown,
-    /// This container, but none of its subcommands.
+    /// A known container with an unknown subcommand.
     UnknownSubcommand(CommandId),
 }
 
-/// How a command's keys are found, simplest way first.
+/// The strategy for locating a command's keys, cheapest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyShape {
-    /// It has none.
+    /// No keys.
     None,
     /// One, always at this index.
     One(u16),
@@ -42,14 +42,14 @@ pub enum KeyShape {
         first: u16,
         /// Index of the last; -1 is the last argument.
         last: i16,
-        /// Distance of neighbours.
+        /// Stride between keys.
         step: u16,
     },
-    /// By going through the specifications.
+    /// Requires evaluating the key specifications.
     Dynamic,
 }
 
-/// Arguments that do not hold the keys which the command's specification says they do.
+/// The arguments do not match the command's key specifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR Invalid arguments specified for command")]
 pub struct KeysError;
@@ -59,17 +59,18 @@ struct Row {
     command: &'static Command,
     full_name: Box<str>,
     shape: KeyShape,
-    /// Its ACL categories: bits by their place in [`CATEGORIES`].
+    /// ACL category bitmap, indexed like [`CATEGORIES`].
     categories: u32,
     subcommands: Vec<CommandId>,
 }
 
-/// All rows of a node. Built once.
+/// All commands of a node. Built once.
 #[derive(Debug)]
 pub struct Registry {
     rows: Vec<Row>,
     top: Vec<CommandId>,
-    /// Open addressing by [`Folded::hash`]; a power of two, at most a quarter full.
+    /// Open addressing by [`FoldedName::hash`]. The size is a power of two, with a load factor of
+    /// at most 1/4.
     places: Vec<Option<Place>>,
 }
 
@@ -79,7 +80,7 @@ struct Place {
     id: CommandId,
 }
 
-/// A name as two words in lower case: all of it, for names of up to 16 bytes.
+/// A lowercased name packed into two `u64`s. Lossless for up to 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Folded {
     low: u64,
@@ -87,10 +88,10 @@ struct Folded {
     len: u8,
 }
 
-/// The longest name that [`Folded`] holds wholly.
+/// Maximum name length that [`FoldedName`] represents losslessly.
 const FOLDED_BYTES_MAX: usize = 16;
 
-/// Eight bytes with the capital letters among them in lower case.
+/// Lowercases eight ASCII bytes at once (SWAR).
 #[inline]
 fn lower(eight: u64) -> u64 {
     const LOW: u64 = 0x0101_0101_0101_0101;
@@ -134,15 +135,15 @@ impl Folded {
 }
 
 impl Registry {
-    /// The data commands and `node_rows`, those of the node itself.
+    /// Builds a registry of the data commands and the server's `node_rows`.
     ///
     /// # Panics
-    /// If two commands share a name: rows are our own, so that is our mistake.
+    /// If two commands share a name, which is a bug in the table.
     pub fn new(node_rows: impl IntoIterator<Item = &'static Command>) -> Registry {
         Registry::of(crate::all().chain(node_rows))
     }
 
-    /// These commands, and no others.
+    /// Builds a registry of only these commands.
     ///
     /// # Panics
     /// If two share a name.
@@ -165,7 +166,7 @@ impl Registry {
     }
 
     fn add(&mut self, command: &'static Command, full_name: Box<str>) -> CommandId {
-        let id = CommandId(u16::try_from(self.rows.len()).expect("there are few commands"));
+        let id = CommandId(u16::try_from(self.rows.len()).expect("command IDs fit in a u16"));
         let shape = key_shape(command);
         let categories =
             command.acl_categories().into_iter().filter_map(|name| category(name.as_bytes()));
@@ -186,7 +187,7 @@ impl Registry {
         self.places[at] = Some(Place { folded, id });
     }
 
-    /// The command that these words name.
+    /// Looks up the command or subcommand in `argv`.
     #[inline]
     pub fn find(&self, argv: Args<'_>) -> Found {
         let Some(id) = argv.get(0).and_then(|name| self.top_level(name)) else {
@@ -230,7 +231,7 @@ impl Registry {
         ids.iter().copied().find(|id| self.is_called(*id, word))
     }
 
-    /// The command called `name`, in any case; a subcommand as `container|word`.
+    /// Looks up `name` or `container|subcommand`, ignoring case.
     pub fn by_name(&self, name: &[u8]) -> Option<CommandId> {
         match memchr::memchr(b'|', name) {
             None => self.top_level(name),
@@ -238,7 +239,7 @@ impl Registry {
         }
     }
 
-    /// The row of a command.
+    /// Returns a command's table entry.
     #[inline]
     pub fn command(&self, id: CommandId) -> &'static Command {
         self.rows[id.index()].command
@@ -249,20 +250,20 @@ impl Registry {
         &self.rows[id.index()].full_name
     }
 
-    /// How the command's keys are found.
+    /// Returns the strategy for locating the command's keys.
     #[inline]
     pub fn key_shape(&self, id: CommandId) -> KeyShape {
         self.rows[id.index()].shape
     }
 
-    /// Where the first member or field stands that the command looks for in the collection at its
-    /// key, as long as no option stands before it.
+    /// Returns the argument index of the first member or field that the command looks up, assuming
+    /// no option precedes it.
     pub fn member_index(&self, id: CommandId) -> Option<u16> {
         let in_one_key = matches!(self.key_shape(id), KeyShape::One(_));
         if in_one_key { first_member(self.command(id).args, &mut 1) } else { None }
     }
 
-    /// A command's properties, with those that follow from its row.
+    /// Returns a command's flags, including derived ones.
     pub fn flags(&self, id: CommandId) -> Flags {
         let row = &self.rows[id.index()];
         let movable = row
@@ -273,7 +274,7 @@ impl Registry {
         if movable { row.command.flags.and(Flags::MOVABLEKEYS) } else { row.command.flags }
     }
 
-    /// What the command does to the keys of one of its specifications, called with these arguments.
+    /// Returns the access flags of a key specification for these arguments.
     pub fn access_of(&self, id: CommandId, keys: &Keys, argv: Args<'_>) -> Access {
         match self.command(id).reach.access {
             Some(access) if keys.access.has(Access::VARIABLE) => access(argv),
@@ -281,14 +282,14 @@ impl Registry {
         }
     }
 
-    /// Whether the command may look at keys that only it can find, while it runs.
+    /// Whether the command may discover additional keys at run time.
     pub fn may_need_more(&self, id: CommandId) -> bool {
         let command = self.command(id);
         let unknown = |keys: &Keys| matches!(keys.begin, Begin::Unknown);
         matches!(command.run, Run::Data(_)) && command.keys.iter().any(unknown)
     }
 
-    /// Whether the command belongs to the ACL category at this place of [`CATEGORIES`].
+    /// Whether the command is in the ACL category at this index of [`CATEGORIES`].
     pub fn is_in_category(&self, id: CommandId, category: usize) -> bool {
         self.rows[id.index()].categories & 1 << category != 0
     }
@@ -298,7 +299,7 @@ impl Registry {
         &self.rows[id.index()].subcommands
     }
 
-    /// All commands that are no subcommands.
+    /// All top-level commands.
     pub fn top(&self) -> &[CommandId] {
         &self.top
     }
@@ -308,12 +309,12 @@ impl Registry {
         (0..self.rows.len() as u16).map(CommandId)
     }
 
-    /// How many commands and subcommands there are.
+    /// Number of commands and subcommands.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether there are none; there always are.
+    /// Whether the registry is empty.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -321,8 +322,8 @@ impl Registry {
     /// Appends to `out` the index of every key among `argv`.
     ///
     /// # Errors
-    /// When the arguments are not what the command's specification says. The handler will say what
-    /// is wrong with them; they name no keys.
+    /// If the arguments do not match the key specifications. No keys are appended, and the handler
+    /// reports the specific error.
     #[inline]
     pub fn keys_of(
         &self,
@@ -353,7 +354,7 @@ impl Registry {
         }
     }
 
-    /// What a client is told whose words name no command.
+    /// Returns the error for an unknown command or subcommand.
     pub fn unknown_text(&self, found: Found, argv: Args<'_>) -> CmdError {
         let shown = |bytes: &[u8], max: usize| {
             String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned()
@@ -384,7 +385,7 @@ impl Registry {
         )
     }
 
-    /// The text of the error that a command of a wrong length gets.
+    /// Returns the error for a wrong number of arguments.
     pub fn arity_text(&self, id: CommandId) -> CmdError {
         CmdError::Other(
             format!("ERR wrong number of arguments for '{}' command", self.full_name(id)).into(),
@@ -396,7 +397,7 @@ impl Registry {
         matches!(self.command(id).run, Run::Data(_))
     }
 
-    /// Redis's older description of a command's keys: first, last and step, zeros if there is none.
+    /// Redis's legacy key range: first, last and step, or zeros if there is none.
     pub fn legacy_range(&self, id: CommandId) -> (i64, i64, i64) {
         let told: Vec<Keys> = self.command(id).keys.iter().flat_map(Keys::told).copied().collect();
         legacy_range(&told).map_or((0, 0, 0), |span| {
@@ -405,12 +406,12 @@ impl Registry {
     }
 }
 
-/// The place of an ACL category in [`CATEGORIES`], by its name in any case, without `@`.
+/// Returns an ACL category's index in [`CATEGORIES`]. The name is case-insensitive and has no `@`.
 pub fn category(name: &[u8]) -> Option<usize> {
     CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// A specification whose keys stand at fixed places. `last` is an index; negative from the end.
+/// A key specification with fixed positions. A negative `last` counts from the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
     first: u16,
@@ -430,7 +431,7 @@ impl Span {
     }
 }
 
-/// The fixed places of all specifications together, as far as they follow each other.
+/// Merges adjacent fixed-position specifications into one range.
 fn legacy_range(keys: &[Keys]) -> Option<Span> {
     let mut spans = keys.iter().filter_map(Span::of);
     let first = spans.next()?;
@@ -440,7 +441,8 @@ fn legacy_range(keys: &[Keys]) -> Option<Span> {
     }))
 }
 
-/// Where the first argument called member, field or item stands, if the first of these stands at `at`.
+/// Returns the index of the first argument named member, field or item, given that `args` starts at
+/// `at`.
 fn first_member(args: &[Arg], at: &mut u16) -> Option<u16> {
     for arg in args.iter().filter(|arg| !arg.optional) {
         if arg.kind == ArgKind::Block {
@@ -478,7 +480,7 @@ fn key_shape(command: &Command) -> KeyShape {
     }
 }
 
-/// Whether one range tells all: one specification, or neighbours of step 1 that were joined.
+/// Whether `span` covers all keys: a single specification, or merged adjacent ones with step 1.
 fn all_within(span: Span, keys: &[Keys]) -> bool {
     let mut spans = keys.iter().filter_map(Span::of);
     keys.len() == 1

@@ -1,28 +1,28 @@
-//! Random elements of collections: how many, distinct or not, and by which way they are found.
+//! Random sampling from collections.
 
 use std::collections::BTreeSet;
 
 use crate::error::CmdError;
 use crate::random::Random;
 
-/// What a count of `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER` asks for.
+/// The sample requested by the count of `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sample {
     /// This many distinct elements, or all if there are fewer.
     Distinct(usize),
-    /// This many, each drawn from all.
+    /// This many elements, sampled with replacement.
     Repeating(usize),
 }
 
-/// Most elements that one call returns when they may repeat: the number is the client's word, the
-/// memory is ours.
+/// Maximum sample size with replacement. Bounds the memory that a client-supplied count can
+/// consume.
 const REPEATING_MAX: u64 = 1 << 28;
 
 impl Sample {
-    /// The meaning of a count.
+    /// Interprets a count argument.
     ///
     /// # Errors
-    /// When it is further from zero than anything that could be replied.
+    /// If the count is negative and its magnitude is too large.
     pub(crate) fn of_count(count: i64) -> Result<Sample, CmdError> {
         match count {
             0.. => Ok(Sample::Distinct(usize::try_from(count).unwrap_or(usize::MAX))),
@@ -33,8 +33,8 @@ impl Sample {
     }
 }
 
-/// `count` distinct elements of a collection of `len`, in no particular order: by walking `all`
-/// where a large part is wanted, else by drawing with `draw` until enough are found.
+/// Samples `count` distinct elements out of `len`, in no particular order. Shuffles `all` for large
+/// samples, and otherwise calls `draw` until it has enough.
 pub(crate) fn distinct<T: Ord>(
     random: &mut Random,
     len: usize,

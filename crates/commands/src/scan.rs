@@ -1,4 +1,4 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` share: cursor, options, the loop.
+//! Helpers shared by `HSCAN`, `SSCAN` and `ZSCAN`.
 
 use crate::call::Call;
 use crate::error::CmdError;
@@ -8,13 +8,13 @@ use slotward_types::glob_match;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
-    /// About how many elements one call looks at.
+    /// Approximate number of elements visited per call.
     pub(crate) count: usize,
     /// Only the fields of a hash.
     pub(crate) no_values: bool,
 }
 
-/// What is scanned, as far as options differ.
+/// The scanned type, which determines the valid options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScanOf {
     Hash,
@@ -26,7 +26,7 @@ const NOT_A_HASH: CmdError = CmdError::text("ERR NOVALUES option can only be use
 /// The cursor at argument 2.
 ///
 /// # Errors
-/// When it is no cursor.
+/// If the cursor is invalid.
 pub(crate) fn cursor(call: &Call<'_>) -> Result<u64, CmdError> {
     let text = std::str::from_utf8(call.arg(2)).ok();
     text.and_then(|text| text.parse().ok()).ok_or(CmdError::text("ERR invalid cursor"))
@@ -36,7 +36,7 @@ impl<'a> ScanOptions<'a> {
     /// The options from argument 3 on.
     ///
     /// # Errors
-    /// When they are no options.
+    /// If an option is invalid.
     pub(crate) fn parse(call: &Call<'a>, of: ScanOf) -> Result<Self, CmdError> {
         let mut options = ScanOptions { pattern: None, count: 10, no_values: false };
         let mut index = 3;
@@ -66,20 +66,20 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Whether an element with this name is wanted.
+    /// Whether `name` passes the `MATCH` filter.
     pub(crate) fn wants(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob_match(pattern, name))
     }
 }
 
-/// Replies the scan of a key that does not exist.
+/// Writes the scan reply for a missing key.
 pub(crate) fn reply_nothing(call: &mut Call<'_>) {
     call.reply.array(2);
     call.reply.bulk(b"0");
     call.reply.array(0);
 }
 
-/// Replies a cursor and what was found.
+/// Replies with the next cursor and the elements.
 pub(crate) fn reply_found(call: &mut Call<'_>, cursor: u64, found: &[Vec<u8>]) {
     call.reply.array(2);
     call.reply.bulk(cursor.to_string().as_bytes());

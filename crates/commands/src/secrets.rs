@@ -1,33 +1,33 @@
-//! Arguments that must not be seen by others: passwords, and what else is as good as one.
+//! Redaction of passwords and other sensitive arguments.
 
 use slotward_resp::Args;
 
-/// Which arguments of a command are left out of logs and of what `MONITOR` shows.
+/// The arguments to redact in logs and `MONITOR` output.
 #[derive(Debug, Clone, Copy, Default)]
 pub enum Secrets {
     /// None is secret.
     #[default]
     None,
-    /// All from this one on.
+    /// All arguments from this index on.
     From(usize),
-    /// A user's name, and all that follows it. Others see neither, as in Redis; operators see whose rules changed.
+    /// A username and all following arguments, as in Redis. The audit log still shows the username.
     Rules(usize),
-    /// So many after one of these words.
+    /// The given number of arguments after each keyword.
     After(&'static [(&'static str, usize)]),
-    /// From this one on there are pairs of a name and a value: values of names for which this holds.
+    /// In the name-value pairs from this index on, the values whose names satisfy the predicate.
     ValuesOf(usize, fn(&[u8]) -> bool),
 }
 
-/// What is shown instead.
+/// Placeholder for a redacted argument.
 const REDACTED: &[u8] = b"(redacted)";
 
 impl Secrets {
-    /// The arguments as they may be shown.
+    /// Returns the arguments with secrets redacted.
     pub fn shown<'a>(&self, argv: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         without(argv, self.hidden(argv))
     }
 
-    /// The same for the log of what operators did: it has to say of whom rules were changed.
+    /// Like `redacted`, but keeps the username, which the audit log needs.
     pub(crate) fn shown_to_operators<'a>(
         &self,
         argv: Args<'a>,
@@ -39,7 +39,7 @@ impl Secrets {
         without(argv, hidden)
     }
 
-    /// Which of them are secret.
+    /// Returns the indexes of the secret arguments.
     pub(crate) fn hidden(&self, argv: Args<'_>) -> Vec<usize> {
         match *self {
             Secrets::None => Vec::new(),
@@ -53,7 +53,8 @@ impl Secrets {
                         .find(|(word, _)| arg.eq_ignore_ascii_case(word.as_bytes()))
                         .map_or(0, |(_, count)| *count);
                     hidden.extend((at + 1..argv.len()).take(count));
-                    // The word may have been the value of another option, with the real one behind it.
+                    // Do not skip ahead: this match may be another option's value, followed by the
+                    // real keyword.
                     at += 1;
                 }
                 hidden

@@ -1,10 +1,10 @@
-//! `TS.…`: time series, their compaction rules, and what is asked of many of them.
+//! `TS.*` commands: time series, compaction rules and multi-series queries.
 //!
-//! What a command does to a series follows from its arguments and the data. Where a sample gets the time
-//! of the clock, the command propagates with that time. A rule's destination may be in another slot; a
-//! command that finds so asks for that slot before it changes anything ([`ties`]).
+//! Commands are deterministic given their arguments and the data; automatic timestamps are
+//! propagated explicitly. A rule's destination may be in another slot, in which case the command
+//! requests that slot before changing anything ([`rule_links`]).
 //!
-//! Replies and errors are those of Redis's module, of which some have no `ERR` in front.
+//! Replies and errors match RedisTimeSeries; some errors have no `ERR` prefix.
 
 pub(crate) mod follow;
 mod options;
@@ -48,12 +48,12 @@ const fn series_command(
     Command { name, arity, flags, group, since: "1.0.0", run, ..Command::BLANK }
 }
 
-/// Where this word stands among the arguments, from an index on.
+/// Returns the index of a keyword, searching from `from`.
 fn position(argv: slotward_resp::Args<'_>, from: usize, word: &str) -> Option<usize> {
     (from..argv.len()).find(|at| argv[*at].eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// The time of a sample as a client gives it; `*` is the clock's.
+/// Parses a sample's timestamp; `*` is the current time.
 fn sample_time(text: &[u8], now: UnixMillis) -> Result<u64, CmdError> {
     if text == b"*" {
         return Ok(u64::try_from(now.0).unwrap_or(0));
@@ -63,7 +63,7 @@ fn sample_time(text: &[u8], now: UnixMillis) -> Result<u64, CmdError> {
         .map_err(|_| CmdError::text("ERR TSDB: invalid timestamp, must be a nonnegative integer"))
 }
 
-/// The value of a sample as a client gives it: a number as JSON writes it, or `NaN`.
+/// Parses a sample's value: a JSON number or `NaN`.
 fn sample_value(text: &[u8]) -> Option<f64> {
     if matches!(text, [b'+' | b'-', rest @ ..] | rest if rest.eq_ignore_ascii_case(b"nan")) {
         return Some(f64::NAN);

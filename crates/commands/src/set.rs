@@ -1,4 +1,4 @@
-//! The set family.
+//! Set commands.
 
 pub(crate) mod card;
 
@@ -37,12 +37,12 @@ const fn set_command(name: &'static str, arity: Arity, flags: Flags) -> Command 
     Command { name, arity, flags, group: Group::Set, since: "1.0.0", ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_MEMBERS,
-        summary: "Adds members to a set and tells how many are new.",
+        summary: "Adds members to a set and returns the number added.",
         complexity: PER_MEMBER,
         history: SEVERAL,
         run: Run::Data(sadd),
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: KEY_MEMBERS,
-        summary: "Removes members from a set and tells how many there were.",
+        summary: "Removes members from a set and returns the number removed.",
         complexity: PER_MEMBER,
         history: SEVERAL,
         run: Run::Data(srem),
@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[Arg::key("key"), Arg::string("member")],
-        summary: "Tells whether something is a member of a set.",
+        summary: "Checks whether a value is a member of a set.",
         run: Run::Data(sismember),
         script: "> SADD s a\n1\n> SISMEMBER s a\n1\n> SISMEMBER s b\n0\n",
         ..set_command("sismember", Arity::Exactly(3), READ_FAST)
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: KEY_MEMBERS,
         since: "6.2.0",
-        summary: "Tells which of several are members of a set.",
+        summary: "Checks which of the given values are members of a set.",
         complexity: PER_MEMBER,
         run: Run::Data(smismember),
         script: "> SADD s a\n1\n> SMISMEMBER s a b\n1) 1\n2) 0\n> SMISMEMBER absent a\n1) 0\n",
@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::PEEK)],
         args: KEY,
-        summary: "Tells how many members a set has.",
+        summary: "Counts the members of a set.",
         run: Run::Data(scard),
         script: "> SADD s a b\n2\n> SCARD s\n2\n> SCARD absent\n0\n",
         ..set_command("scard", Arity::Exactly(2), READ_FAST)
@@ -133,8 +133,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::from(1, Access::READ)],
         args: KEYS,
-        summary: "Returns the members that all sets share.",
-        complexity: "O(N*M) with the smallest set and the number of sets.",
+        summary: "Computes the intersection of sets.",
+        complexity: "O(N*M) with N members in the smallest of M sets.",
         tips: OUTPUT_ORDER,
         run: Run::Data(sinter),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 2 3 4\n3\n> SINTER {s}1 {s}2\n1) 2\n2) 3\n\
@@ -144,8 +144,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: STORE_KEYS,
         args: STORE,
-        summary: "Keeps the members that all sets share in a set.",
-        complexity: "O(N*M) with the smallest set and the number of sets.",
+        summary: "Computes the intersection of sets and stores it.",
+        complexity: "O(N*M) with N members in the smallest of M sets.",
         run: Run::Data(sinterstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2 3\n2\n> SINTERSTORE {s}3 {s}1 {s}2\n1\n\
             > SMEMBERS {s}3\n1) 2\n> SINTERSTORE {s}3 {s}1 {s}absent\n0\n> EXISTS {s}3\n0\n",
@@ -154,7 +154,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::from(1, Access::READ)],
         args: KEYS,
-        summary: "Returns the members that any of the sets has.",
+        summary: "Computes the union of sets.",
         complexity: ALL_SETS,
         tips: OUTPUT_ORDER,
         run: Run::Data(sunion),
@@ -164,7 +164,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: STORE_KEYS,
         args: STORE,
-        summary: "Keeps the members that any of the sets has in a set.",
+        summary: "Computes the union of sets and stores it.",
         complexity: ALL_SETS,
         run: Run::Data(sunionstore),
         script: "> SADD {s}1 1 2\n2\n> SUNIONSTORE {s}2 {s}1 {s}absent\n2\n> SUNIONSTORE {s}2 {s}x\n0\n\
@@ -174,7 +174,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::from(1, Access::READ)],
         args: KEYS,
-        summary: "Returns the members of the first set that none of the others has.",
+        summary: "Computes the difference between the first set and the others.",
         complexity: ALL_SETS,
         tips: OUTPUT_ORDER,
         run: Run::Data(sdiff),
@@ -184,7 +184,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: STORE_KEYS,
         args: STORE,
-        summary: "Keeps the members of the first set that none of the others has in a set.",
+        summary: "Computes the difference between the first set and the others, and stores it.",
         complexity: ALL_SETS,
         run: Run::Data(sdiffstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2\n1\n> SDIFFSTORE {s}1 {s}1 {s}2\n1\n> SMEMBERS {s}1\n\
@@ -200,8 +200,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("count").token("COUNT").optional(),
         ],
         since: "2.8.0",
-        summary: "Walks through the members of a set, some in each call.",
-        complexity: "O(1) for each call, O(N) for a whole walk.",
+        summary: "Iterates over a set's members with a cursor.",
+        complexity: "O(1) for each call, O(N) for a full iteration.",
         tips: &["nondeterministic_output"],
         run: Run::Data(sscan),
         script: "> SADD s a b\n2\n> SSCAN s 0 MATCH b\n1) 0\n2) 1) b\n> SSCAN s 0 COUNT 0\n\
@@ -411,7 +411,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What several sets are made into.
+/// A set operation.
 #[derive(Clone, Copy)]
 enum Combine {
     Inter,
@@ -429,8 +429,8 @@ fn sets_of<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>
     values.iter().map(set_of).collect()
 }
 
-/// Calls `found` with each member of the combination; a union may show one several times. `found`
-/// says whether to go on.
+/// Calls `found` with each member of the result until it returns false. A union may yield
+/// duplicates.
 fn combine<'v>(sets: &[Option<&'v Set>], how: Combine, found: &mut dyn FnMut(Item<'v>) -> bool) {
     let has = |set: &Set, member: Item<'_>| member.with_bytes(|bytes| set.contains(bytes));
     match how {
@@ -449,7 +449,7 @@ fn combine<'v>(sets: &[Option<&'v Set>], how: Combine, found: &mut dyn FnMut(Ite
         Combine::Diff => {
             let Some((Some(first), rest)) = sets.split_first() else { return };
             let mut rest: Vec<&Set> = rest.iter().copied().flatten().collect();
-            // The largest is the likeliest to have a member, which ends the search for it.
+            // Check the largest set first, as it is the most likely to contain a member.
             rest.sort_by_key(|set| std::cmp::Reverse(set.len()));
             let mut left = first.iter().filter(|member| !rest.iter().any(|set| has(set, *member)));
             left.all(found);
@@ -461,7 +461,7 @@ fn keys_of<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
     keys.iter().map(|bytes| call.db.key(bytes)).collect()
 }
 
-/// The combination of the sets at the arguments from `first` on, as a set of its own.
+/// Applies the operation to the keys from argument `first` on, and returns a new set.
 fn combined(call: &mut Call<'_>, first: usize, how: Combine) -> Result<Set, CmdError> {
     let keys = keys_of(call, call.argv.from(first));
     let limits = &call.settings.limits;
@@ -475,7 +475,7 @@ fn combined(call: &mut Call<'_>, first: usize, how: Combine) -> Result<Set, CmdE
     Ok(result)
 }
 
-/// Replies a combination whose members come out distinct.
+/// Replies with the result of an operation that yields no duplicates.
 fn reply_combined(call: &mut Call<'_>, how: Combine) -> Result<(), CmdError> {
     let keys = keys_of(call, call.argv.from(1));
     let values = call.db.values(&keys);

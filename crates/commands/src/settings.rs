@@ -1,4 +1,4 @@
-//! The settings that data commands look at.
+//! Settings used by data commands.
 
 use slotward_keyspace::EncodingLimits;
 use slotward_sketch::CuckooShape;
@@ -9,40 +9,40 @@ use crate::effects::EventClass;
 /// Settings that handlers read; a copy is replaced as a whole when one changes.
 #[derive(Debug, Clone)]
 pub struct DataSettings {
-    /// When small encodings become large ones.
+    /// Thresholds for converting compact encodings.
     pub limits: EncodingLimits,
-    /// Longest string (`proto-max-bulk-len`).
+    /// Maximum string size (`proto-max-bulk-len`).
     pub string_bytes_max: usize,
-    /// Longest sparse HyperLogLog (`hll-sparse-max-bytes`).
+    /// Maximum size of a sparse HyperLogLog (`hll-sparse-max-bytes`).
     pub hll_sparse_bytes_max: usize,
-    /// Which keyspace events are wanted (`notify-keyspace-events`).
+    /// Enabled keyspace events (`notify-keyspace-events`).
     pub notify: EventClass,
-    /// How many databases there are.
+    /// Number of databases.
     pub databases: u16,
     /// Whether the node is part of a cluster.
     pub cluster_enabled: bool,
     /// Whether the eviction policy counts accesses (an `…-lfu` policy).
     pub counts_accesses: bool,
-    /// Which deletions replicas are told to do in the background.
+    /// The deletions to propagate as `UNLINK`.
     pub lazy_free: LazyFree,
-    /// How filters are made whose commands do not say it.
+    /// Defaults for new filters.
     pub sketches: SketchDefaults,
-    /// How time series are made whose commands do not say it (`ts-…`).
+    /// Defaults for new time series (`ts-…`).
     pub series: SeriesSettings,
 }
 
-/// How filters are made whose commands do not say it (`bf-…`, `cf-…`).
+/// Defaults for new filters (`bf-…`, `cf-…`).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SketchDefaults {
-    /// The share of false alarms of a Bloom filter.
+    /// False positive rate of a Bloom filter.
     pub bloom_error: f64,
-    /// For how many items it is made.
+    /// Initial capacity of a Bloom filter.
     pub bloom_capacity: u64,
-    /// By which factor it grows; 0 if it does not.
+    /// Expansion factor of a Bloom filter; 0 for non-scaling.
     pub bloom_growth: u32,
-    /// How a cuckoo filter is made.
+    /// Cuckoo filter parameters.
     pub cuckoo: CuckooShape,
-    /// With so many layers it takes no more items.
+    /// Number of layers at which a cuckoo filter rejects inserts.
     pub cuckoo_layers_max: usize,
 }
 
@@ -58,17 +58,17 @@ impl Default for SketchDefaults {
     }
 }
 
-/// Which deletions are propagated as `UNLINK` rather than `DEL`. Here, memory of any size goes back
-/// in the background whatever these say; a replica of another kind may heed them.
+/// The deletions to propagate as `UNLINK` rather than `DEL`. Slotward frees memory in the
+/// background regardless, but a Redis or Valkey replica may honor the difference.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LazyFree {
-    /// Those of `EXPIRE` with a past time and of keys whose time came (`lazyfree-lazy-expire`).
+    /// Expired keys, and `EXPIRE` with a past time (`lazyfree-lazy-expire`).
     pub expire: bool,
-    /// Those which are a side effect of a command (`lazyfree-lazy-server-del`).
+    /// Deletions that are a side effect of a command (`lazyfree-lazy-server-del`).
     pub server_del: bool,
-    /// Those that a client asked for (`lazyfree-lazy-user-del`).
+    /// Deletions requested by a client (`lazyfree-lazy-user-del`).
     pub user_del: bool,
-    /// Those that make room (`lazyfree-lazy-eviction`).
+    /// Evictions (`lazyfree-lazy-eviction`).
     pub eviction: bool,
 }
 
@@ -85,7 +85,8 @@ impl DataSettings {
 }
 
 impl DataSettings {
-    /// The longest string inside a value that exists already. Filters and documents grow beyond `string_bytes_max`.
+    /// Maximum size of a string inside a stored value. Filters and documents can exceed
+    /// `string_bytes_max`.
     pub fn stored_bytes_max(&self) -> usize {
         self.string_bytes_max.max(slotward_json::BYTES_MAX)
     }

@@ -1,9 +1,9 @@
-//! The sketch families: filters, counts, top-k lists and digests.
+//! Probabilistic data types: Bloom and cuckoo filters, count-min sketches, top-k and t-digest.
 //!
-//! What a command does to a sketch follows from its arguments and the sketch, so commands propagate as
-//! they are. Where a setting decides about a new sketch, they propagate with its value.
+//! Commands are deterministic and propagate verbatim. If a new sketch depends on a setting, the
+//! setting's value is propagated explicitly.
 //!
-//! Replies and errors are those of Redis's module, of which many have no `ERR` in front.
+//! Replies and errors match RedisBloom; many errors have no `ERR` prefix.
 
 pub(crate) mod bloom;
 pub(crate) mod count_min;
@@ -29,7 +29,7 @@ const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
 const CHANGE_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
 const ADD_KEY: &[Keys] = &[Keys::at(1, Access::ADD)];
 
-/// How many bytes `SCANDUMP` gives at once.
+/// Maximum size of a `SCANDUMP` chunk.
 const CHUNK_BYTES: usize = 16 << 20;
 
 const NOT_FOUND: CmdError = CmdError::text("ERR not found");
@@ -45,7 +45,7 @@ const fn sketch_command(
     Command { name, arity, flags, group, since: "1.0.0", run: Run::Data(run), ..Command::BLANK }
 }
 
-/// A sketch that tells whether it has seen an item.
+/// A sketch that supports membership queries.
 trait Filter: SketchType {
     fn has(&self, item: &[u8]) -> bool;
 }
@@ -64,7 +64,7 @@ impl Filter for Cuckoo {
 
 fn has_item<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, item) = (call.key(1), call.arg(2));
-    // To Redis's module, a key of another type has no items.
+    // RedisBloom treats a key of another type as empty.
     let filter = call.db.sketch::<F>(&key).ok().flatten();
     call.reply.boolean(filter.is_some_and(|filter| filter.has(item)));
     Ok(())
@@ -80,13 +80,14 @@ fn has_items<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The argument behind this word, which is looked for from `from` on: `None` if the word is not there.
+/// Returns the argument after a keyword, searching from `from`. The outer `None` means that the
+/// keyword is absent.
 fn after_word<'a>(argv: Args<'a>, from: usize, word: &str) -> Option<Option<&'a [u8]>> {
     let is_it = |at: &usize| argv[*at].eq_ignore_ascii_case(word.as_bytes());
     (from..argv.len()).find(is_it).map(|at| argv.get(at + 1))
 }
 
-/// Replies named facts: pairs in RESP2, a map in RESP3.
+/// Replies with named fields: pairs in RESP2, a map in RESP3.
 fn reply_facts(reply: &mut Reply, facts: &[(&str, i64)]) {
     reply.map(facts.len());
     for (name, value) in facts {

@@ -1,4 +1,4 @@
-//! `SORT`: the elements of a list, set or sorted set, in another order.
+//! `SORT` and `SORT_RO` for lists, sets and sorted sets.
 
 use std::cmp::Ordering;
 
@@ -22,7 +22,7 @@ const ORDER: Arg =
     Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional();
 const ALPHA: Arg = Arg::word("sorting", "ALPHA").optional();
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "sort",
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// Finds the key after `STORE`; of several the last counts.
+/// Finds the key after the last `STORE`.
 fn store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
     let mut index = 2;
     let mut store = None;
@@ -95,7 +95,7 @@ fn store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
     true
 }
 
-/// The option whose pattern makes keys out of elements, if there is one.
+/// Returns the option whose pattern derives keys from elements, if any.
 fn option_for_any_key(argv: Args<'_>) -> Option<&'static str> {
     let mut index = 2;
     while let Some(word) = argv.get(index) {
@@ -103,7 +103,7 @@ fn option_for_any_key(argv: Args<'_>) -> Option<&'static str> {
         index += match word.to_ascii_uppercase().as_slice() {
             b"LIMIT" => 3,
             b"STORE" => 2,
-            // Without a place for the element it names no key, and only says "in no order".
+            // A pattern without `*` accesses no key and only disables sorting.
             b"BY" if pattern.is_some_and(|pattern| pattern.contains(&b'*')) => return Some("BY"),
             b"GET" if pattern.is_some() => return Some("GET"),
             b"BY" => 2,
@@ -156,7 +156,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// A pattern without a star is the same for all elements: it asks for no order.
+    /// A `BY` pattern without `*` is constant, which disables sorting.
     fn is_unsorted(&self) -> bool {
         self.by.is_some_and(|pattern| !pattern.contains(&b'*'))
     }
@@ -187,12 +187,13 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
     if !options.is_unsorted() {
         order(call, &key, options, &mut elements)?;
     } else if is_set && (options.store.is_some() || call.effects.is_scripted()) {
-        // A set has no order of its own, and a replica must store the same list; scripts relied on it.
+        // Sets are unordered, but replicas must store the same list and scripts rely on a
+        // deterministic order.
         elements.sort_unstable();
     } else if options.descending {
         elements.reverse();
     }
-    // Which elements are returned depends on keys that are to be had first.
+    // The result depends on keys whose slots must be locked first.
     if call.effects.needs_more() {
         return Ok(());
     }
@@ -210,7 +211,7 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
     }
 }
 
-/// Returns what the patterns name as it is found: there may be many more of these than elements.
+/// Writes `GET` results directly to the reply, since they can far outnumber the elements.
 fn reply(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -228,7 +229,7 @@ fn reply(
     done
 }
 
-/// The elements, and whether they are those of a set. A sorted set's come by score.
+/// Returns the elements and whether the source is a set. A sorted set's are in score order.
 fn elements(call: &mut Call<'_>, key: &Key<'_>) -> Result<(Vec<Vec<u8>>, bool), CmdError> {
     Ok(match call.db.value(key) {
         None => (Vec::new(), false),
@@ -241,7 +242,7 @@ fn elements(call: &mut Call<'_>, key: &Key<'_>) -> Result<(Vec<Vec<u8>>, bool), 
     })
 }
 
-/// What an element is sorted by.
+/// An element's sort key.
 enum Weight {
     Number(f64),
     Text(Option<Vec<u8>>),
@@ -272,7 +273,7 @@ fn order(
     }
     weighted.sort_by(|(a, x), (b, y)| {
         let ordering = match (a, b) {
-            // Equal weights go by the elements, so that the order does not depend on the encoding.
+            // Break ties by element, so that the order does not depend on the encoding.
             (Weight::Number(a), Weight::Number(b)) => a.total_cmp(b).then_with(|| x.cmp(y)),
             (Weight::Text(a), Weight::Text(b)) => a.cmp(b).then_with(|| x.cmp(y)),
             _ => Ordering::Equal,
@@ -283,15 +284,15 @@ fn order(
     Ok(())
 }
 
-/// The number that an element is sorted by. As in C, blanks before it and all from a zero byte on
-/// do not count, and nothing is zero.
+/// Parses a numeric sort key. As in C, leading whitespace and everything after a NUL are ignored,
+/// and an empty string is zero.
 fn number_of(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default().trim_ascii_start();
     if text.is_empty() { Some(0.0) } else { parse_double(text) }
 }
 
-/// Finds what is returned for the elements: themselves, or what the patterns of `GET` name. Nothing counts if the
-/// call needs more slots.
+/// Calls `found` with each element or its `GET` results. The output is invalid if the call needs
+/// more slots.
 fn get_each(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -311,12 +312,12 @@ fn get_each(
     Ok(())
 }
 
-/// What a pattern names for an element: `#` itself, `weight_*` a string, `object_*->field` a field
-/// of a hash.
+/// Resolves a pattern: `#` is the element, `weight_*` a string key, and `object_*->field` a hash
+/// field.
 ///
 /// # Errors
-/// When, in a cluster, that lives in another slot than the sorted key: only its slot is sure to be on
-/// this node. Elsewhere the call says that it needs the slot, and is repeated.
+/// In cluster mode, if the derived key is not in the sorted key's slot, the only one known to be
+/// local. In standalone mode, the call requests the slot and is retried.
 fn lookup(
     call: &mut Call<'_>,
     sorted: &Key<'_>,
@@ -348,7 +349,7 @@ fn lookup(
             .into(),
         ));
     }
-    // What is of another type counts as absent.
+    // A key of the wrong type is treated as missing.
     Ok(match field {
         None => call.db.string(&key).ok().flatten().map(|value| value.to_vec()),
         Some(field) => {

@@ -1,7 +1,7 @@
-//! The stream family: entries in the order of their ids, and groups of consumers that share them.
+//! Stream commands: entries ordered by ID, and consumer groups.
 //!
-//! What depends on the clock is propagated as what it came to: `XADD` with its id and an exact trim,
-//! deliveries as `XCLAIM` with the moment and the count, a group's progress as `XGROUP SETID`.
+//! Time-dependent commands propagate their outcome: `XADD` with an explicit ID and an exact trim,
+//! deliveries as `XCLAIM` with time and count, and group progress as `XGROUP SETID`.
 
 mod add;
 mod claim;
@@ -22,7 +22,7 @@ pub(crate) use rows::{COMMANDS, GROUP_COMMANDS};
 
 use crate::error::CmdError;
 
-/// A name that a client gave, as errors show it.
+/// Formats a client-supplied name for an error message.
 fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name)
 }

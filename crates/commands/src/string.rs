@@ -1,4 +1,4 @@
-//! The string family: what a key holds is bytes, or a number.
+//! String commands. A value is stored as bytes or as an integer.
 
 pub(crate) mod compare;
 pub(crate) mod counter;
@@ -41,7 +41,7 @@ const fn string_command(name: &'static str, arity: Arity, flags: Flags) -> Comma
     Command { name, arity, flags, group: Group::String, ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::READ)],
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional(),
         ],
         since: "1.0.0",
-        summary: "Makes the key hold a string, whatever it held before.",
+        summary: "Sets the key to a string, overwriting a value of any type.",
         history: &[
             ("2.6.12", "EX, PX, NX and XX."),
             ("6.0.0", "KEEPTTL."),
@@ -109,7 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: KEY_VALUE,
         since: "1.0.0",
-        summary: "Makes the key hold a string and returns the one before.",
+        summary: "Sets the key to a string and returns the old value.",
         deprecated: Some(Deprecated { since: "6.2.0", replaced_by: "`SET` with `GET`" }),
         run: Run::Data(getset),
         script: "> GETSET k a\n(nil)\n> GETSET k b\na\n",
@@ -141,7 +141,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional(),
         ],
         since: "6.2.0",
-        summary: "Returns the string at the key and changes when the key expires.",
+        summary: "Returns the string at the key and optionally changes its TTL.",
         run: Run::Data(getex),
         script: "> SET k a\nOK\n> GETEX k EX 50\na\n> TTL k\n50\n> GETEX k PERSIST\na\n\
             > TTL k\n-1\n> GETEX k PXAT 1\na\n> GET k\n(nil)\n> GETEX k KEEPTTL\n\
@@ -152,7 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::OW.and(Access::INSERT))],
         args: KEY_VALUE,
         since: "1.0.0",
-        summary: "Makes the key hold a string if there is no such key.",
+        summary: "Sets the key to a string unless it exists.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `NX`" }),
         run: Run::Data(setnx),
         script: "> SETNX k a\n1\n> SETNX k b\n0\n> GET k\na\n",
@@ -162,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
         since: "2.0.0",
-        summary: "Makes the key hold a string for a number of seconds.",
+        summary: "Sets the key to a string with a TTL in seconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `EX`" }),
         run: Run::Data(setex),
         script: "> SETEX k 10 a\nOK\n> TTL k\n10\n> SETEX k 0 a\n\
@@ -173,7 +173,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
         since: "2.6.0",
-        summary: "Makes the key hold a string for a number of milliseconds.",
+        summary: "Sets the key to a string with a TTL in milliseconds.",
         deprecated: Some(Deprecated { since: "2.6.12", replaced_by: "`SET` with `PX`" }),
         run: Run::Data(psetex),
         script: "> PSETEX k 10000 a\nOK\n> PTTL k\n10000\n> PSETEX k -1 a\n\
@@ -184,7 +184,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::range(1, -1, 2, Access::OVERWRITE)],
         args: &[Arg::block("data", KEY_VALUE).multiple()],
         since: "1.0.1",
-        summary: "Makes several keys hold strings, at one moment.",
+        summary: "Sets several keys to strings atomically.",
         complexity: "O(N) with the number of keys.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         run: Run::Data(mset),
@@ -196,7 +196,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::range(1, -1, 2, Access::OW.and(Access::INSERT))],
         args: &[Arg::block("data", KEY_VALUE).multiple()],
         since: "1.0.1",
-        summary: "Makes several keys hold strings if none of them exists.",
+        summary: "Sets several keys to strings if none of them exists.",
         complexity: "O(N) with the number of keys.",
         run: Run::Data(msetnx),
         script: "> MSETNX a 1 b 2\n1\n> MSETNX b 3 c 4\n0\n> MGET a b c\n1) 1\n2) 2\n3) (nil)\n",
@@ -206,7 +206,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::READ)],
         args: &[Arg::key("key").multiple()],
         since: "1.0.0",
-        summary: "Returns the strings at several keys; what is no string counts as absent.",
+        summary: "Returns the strings at several keys, with nil for missing keys and other types.",
         complexity: "O(N) with the number of keys.",
         tips: &["request_policy:multi_shard"],
         run: Run::Data(mget),
@@ -218,7 +218,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::ADD)],
         args: KEY_VALUE,
         since: "2.0.0",
-        summary: "Puts bytes behind the string at the key and tells its new length.",
+        summary: "Appends to the string at the key and returns its new length.",
         complexity: "O(1) amortised.",
         run: Run::Data(append),
         script: "> APPEND k hello\n5\n> APPEND k _there\n11\n> GET k\nhello_there\n",
@@ -228,7 +228,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[Arg::key("key")],
         since: "2.2.0",
-        summary: "Tells how many bytes the string at the key holds.",
+        summary: "Returns the string's length in bytes.",
         run: Run::Data(strlen),
         script: "> SET motd hello\nOK\n> STRLEN motd\n5\n> STRLEN absent\n0\n> SET n 1234\nOK\n\
             > STRLEN n\n4\n",
@@ -238,7 +238,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key")],
         since: "1.0.0",
-        summary: "Adds one to the number at the key.",
+        summary: "Increments the integer at the key by 1.",
         run: Run::Data(incr),
         script: "> INCR n\n1\n> INCR n\n2\n> SET n x\nOK\n> INCR n\n\
             (error) ERR value is not an integer or out of range\n\
@@ -250,7 +250,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key")],
         since: "1.0.0",
-        summary: "Takes one from the number at the key.",
+        summary: "Decrements the integer at the key by 1.",
         run: Run::Data(decr),
         script: "> DECR n\n-1\n> SET n 10 EX 100\nOK\n> DECR n\n9\n> TTL n\n100\n",
         ..string_command("decr", Arity::Exactly(2), WRITE_OOM_FAST)
@@ -259,7 +259,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("increment")],
         since: "1.0.0",
-        summary: "Adds to the number at the key.",
+        summary: "Increments the integer at the key by the given amount.",
         run: Run::Data(incrby),
         script: "> INCRBY n 5\n5\n> INCRBY n -7\n-2\n> INCRBY n x\n\
             (error) ERR value is not an integer or out of range\n",
@@ -269,7 +269,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("decrement")],
         since: "1.0.0",
-        summary: "Takes from the number at the key.",
+        summary: "Decrements the integer at the key by the given amount.",
         run: Run::Data(decrby),
         script: "> DECRBY n 5\n-5\n> DECRBY n -9223372036854775808\n\
             (error) ERR decrement would overflow\n",
@@ -279,7 +279,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::double("increment")],
         since: "2.6.0",
-        summary: "Adds a fraction to the number at the key.",
+        summary: "Increments the number at the key by a floating-point amount.",
         run: Run::Data(incrbyfloat),
         script: "> SET n 10.50\nOK\n> INCRBYFLOAT n 0.1\n10.6\n> INCRBYFLOAT n -10.6\n0\n\
             > INCRBYFLOAT n 5.0e3\n5000\n> INCRBYFLOAT n x\n\
@@ -291,7 +291,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
         since: "2.2.0",
-        summary: "Overwrites a part of the string at the key, which grows with zeros if need be.",
+        summary: "Overwrites a part of the string at the key, padding it with zero bytes if needed.",
         complexity: "O(N) with the length of the value.",
         run: Run::Data(setrange),
         script: "> SET k hello_world\nOK\n> SETRANGE k 6 redis\n11\n> GET k\nhello_redis\n\
@@ -333,7 +333,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         since: "7.0.0",
         summary: "Finds the longest common subsequence of the strings at two keys.",
-        complexity: "O(N*M) with both lengths.",
+        complexity: "O(N*M) with strings of lengths N and M.",
         run: Run::Data(lcs::lcs),
         script: "> MSET a ohmytext b mynewtext\nOK\n> LCS a b\nmytext\n> LCS a b LEN\n6\n\
             > LCS a b IDX MINMATCHLEN 4 WITHMATCHLEN\n1) matches\n2) 1) 1) 1) 4\n         2) 7\n\
@@ -352,7 +352,7 @@ pub(crate) fn reply_str(reply: &mut Reply, value: Str<'_>) {
     }
 }
 
-/// Replies the string at the key, or null; whether there was one.
+/// Replies with the string at `key` or null, and returns whether it exists.
 #[inline]
 fn reply_value(call: &mut Call<'_>, key: &Key<'_>) -> Result<bool, CmdError> {
     match call.db.string(key)? {
@@ -372,7 +372,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     reply_value(call, &key).map(|_| ())
 }
 
-/// `SET` replaces whatever was there, unless it is asked to return it.
+/// `SET` only overwrites, unless `GET` makes it read the old value.
 fn access_of_set(argv: Args<'_>) -> Access {
     let returns = argv.from(3).iter().any(|arg| arg.eq_ignore_ascii_case(b"GET"));
     if returns { Access::READ_UPDATE } else { Access::OVERWRITE }
@@ -426,8 +426,7 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
     Ok(())
 }
 
-/// Propagates a `SET` with options: what depended on this moment, as what it came to; the rest as it
-/// was said.
+/// Propagates `SET` with its expiry and comparison resolved. Other options are kept, except `GET`.
 fn propagate_set(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -443,7 +442,7 @@ fn propagate_set(
         let moment = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
         call.effects.propagate(set.into_iter().chain(moment));
     } else if compared {
-        // It was true here, and an older replica would not know the word.
+        // The condition held here, and an older replica may not support it.
         let kept = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
         call.effects.propagate(set.into_iter().chain(kept));
     } else if options.get {
@@ -473,7 +472,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.propagate([deletion(call.settings.lazy_free.user_del), key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     } else {
-        // Reads tell of it themselves.
+        // Only read commands emit this event automatically.
         call.notify(EventClass::KEY_MISS, "keymiss", key.bytes);
     }
     Ok(())
@@ -605,7 +604,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Refuses a string of `start + more` bytes if that is more than the settings allow.
+/// Fails if `start + more` exceeds the maximum string size.
 pub(crate) fn check_len(call: &Call<'_>, start: usize, more: usize) -> Result<(), CmdError> {
     match start.checked_add(more) {
         Some(len) if len <= call.settings.string_bytes_max => Ok(()),
@@ -663,7 +662,7 @@ fn incrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
     call.db.set_text(&key, new.as_bytes(), SetExpiry::Keep);
     call.effects.changed(1);
-    // A sum of fractions may come out differently elsewhere, so replicas get the result.
+    // Floating-point results may differ between nodes, so propagate the result.
     call.effects.propagate([b"SET", key.bytes, new.as_bytes(), b"KEEPTTL"]);
     call.notify(EventClass::STRING, "incrbyfloat", key.bytes);
     call.reply.bulk(new.as_bytes());
@@ -707,14 +706,14 @@ fn getrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The range that two positions name, negative ones counting from the end; `None` if it is empty.
+/// Resolves two positions to a range; negative ones count from the end. Returns `None` if it is
+/// empty.
 pub(crate) fn byte_range(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
-    // Both before the start and in the wrong order stays empty, although both would become 0.
+    // A reversed negative range is empty, even if both ends would clamp to 0.
     if start < 0 && end < 0 && start > end { None } else { clamped_range(start, end, len) }
 }
 
-/// The range between two positions after each has been moved into the string; `None` if it is
-/// empty then.
+/// Clamps both positions to the string. Returns `None` if the range is then empty.
 pub(crate) fn clamped_range(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
     let len = len as i64;
     let from_start = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };

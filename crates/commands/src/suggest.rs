@@ -1,6 +1,6 @@
-//! `FT.SUG…`: texts that complete what somebody types. They are the value of a key, and belong to no index.
+//! `FT.SUG*`: autocomplete dictionaries. Each is stored at a key, independent of any index.
 //!
-//! Replies and errors are those of Redis's module, which have no `ERR` in front.
+//! Replies and errors match RediSearch; errors have no `ERR` prefix.
 
 use slotward_keyspace::Value;
 use slotward_suggest::{Suggestions, Typed, Unfit};
@@ -12,9 +12,9 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::{parse_double, parse_integer};
 
-/// The longest beginning that is looked for.
+/// Maximum length of a query prefix.
 const PREFIX_BYTES_MAX: usize = 200;
-/// Completions of a reply, unless `MAX` says something else.
+/// Default for `MAX`.
 const COUNT: usize = 5;
 
 const KEY: Arg = Arg::key("key");
@@ -25,11 +25,11 @@ const fn suggest_command(
     flags: Flags,
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
-    let (group, run, complexity) = (Group::Search, Run::Data(run), "O(log(N)) with N texts.");
+    let (group, run, complexity) = (Group::Search, Run::Data(run), "O(log(N)) with N suggestions.");
     Command { name, arity, flags, group, since: "1.0.0", complexity, run, ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("increment-score", "INCR").optional(),
             Arg::string("payload").token("PAYLOAD").optional(),
         ],
-        summary: "Adds a text that completes what somebody types. Returns how many there are.",
+        summary: "Adds an autocomplete suggestion and returns the dictionary's size.",
         script: "> FT.SUGADD s hello 1\n1\n> FT.SUGADD s help 2 PAYLOAD p\n2\n\
             > FT.SUGADD s hello 9 INCR\n2\n> FT.SUGGET s he WITHSCORES MAX 1\n1) hello\n2) 5\n\
             > TYPE s\ntrietype0\n> FT.SUGADD s a x\n(error) invalid score\n\
@@ -57,8 +57,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("withpayloads", "WITHPAYLOADS").optional(),
             Arg::integer("max").token("MAX").optional(),
         ],
-        summary: "Returns the best texts that begin so.",
-        complexity: "O(N) with N texts that begin so, at worst.",
+        summary: "Returns the highest-ranked suggestions for a prefix.",
+        complexity: "O(N) with N matching suggestions, in the worst case.",
         script: "> FT.SUGADD s hello 1\n1\n> FT.SUGADD s help 2 PAYLOAD p\n2\n\
             > FT.SUGGET s HE WITHPAYLOADS\n1) help\n2) p\n3) hello\n4) (nil)\n\
             > FT.SUGGET s jello FUZZY\n1) hello\n\
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[KEY, Arg::string("string")],
-        summary: "Removes a text that completes what somebody types.",
+        summary: "Removes an autocomplete suggestion.",
         script: "> FT.SUGADD s hello 1\n1\n> FT.SUGDEL s help\n0\n> FT.SUGDEL s hello\n1\n\
             > EXISTS s\n0\n",
         ..suggest_command("ft.sugdel", Arity::Exactly(3), Flags::WRITE, remove)
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[KEY],
-        summary: "Tells how many texts there are that complete what somebody types.",
+        summary: "Counts the suggestions in an autocomplete dictionary.",
         complexity: "O(1)",
         script: "> FT.SUGADD s hello 1\n1\n> FT.SUGLEN s\n1\n> FT.SUGLEN absent\n0\n",
         ..suggest_command("ft.suglen", Arity::Exactly(2), Flags::READ, len)
@@ -145,7 +145,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
         }
     }
-    // A key that is not there has no texts, as in Redis 8. Redis Stack replies nil.
+    // A missing key gives an empty array, as in Redis 8. Redis Stack replies with nil.
     let found = call.db.suggestions(&key)?.map(|texts| texts.get(&typed)).unwrap_or_default();
     call.reply.array(found.len() * (1 + usize::from(with_scores) + usize::from(with_payloads)));
     for completion in found {
@@ -160,7 +160,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What stands behind `MAX`.
+/// Parses the argument of `MAX`.
 fn count(word: Option<&[u8]>) -> Result<usize, &'static str> {
     let word = word.ok_or("MAX: Expected an argument, but none provided")?;
     let count = parse_integer(word).ok_or("MAX: Could not convert argument to expected type")?;

@@ -1,5 +1,5 @@
-//! A node without a network, for the scripts of rows and for fuzzing: parses, locks, runs, collects the
-//! stream that a replica would get.
+//! An in-memory node for example scripts and fuzzing. It parses, locks and runs commands, and
+//! records the replication stream.
 
 mod words;
 
@@ -29,14 +29,14 @@ pub struct Node {
     registry: Registry,
     /// Its settings.
     pub settings: DataSettings,
-    /// Its time.
+    /// The simulated clock.
     pub now: UnixMillis,
     random: Random,
     pub(crate) policy: ExpiryPolicy,
     pub(crate) protocol: Protocol,
     db: DbIndex,
     fieldsets: Fieldsets,
-    /// What a replica would have received.
+    /// The recorded replication stream.
     pub(crate) stream: Vec<(DbIndex, OwnedArgs)>,
     /// The keyspace events so far.
     pub(crate) events: Vec<Event>,
@@ -68,14 +68,14 @@ impl Node {
         let mut spans = Vec::new();
         let decoded =
             CommandDecoder::default().decode(&mut buffer, 0, &mut spans, &Limits::default());
-        assert!(matches!(decoded, Ok(Decoded::Command { .. })), "{line:?} is no command");
+        assert!(matches!(decoded, Ok(Decoded::Command { .. })), "{line:?} is not a command");
         self.run_args(Args::new(&buffer, &spans))
     }
 
-    /// Runs a command of these words and shows the reply as [`Node::run`] does.
+    /// Runs `argv` and formats the reply as [`Node::run`] does.
     ///
     /// # Panics
-    /// When the command breaks what must hold of every command.
+    /// If the command violates a handler invariant.
     pub fn run_args(&mut self, argv: Args<'_>) -> String {
         let mut reply = Reply::new(Vec::new(), self.protocol);
         if let Err(error) = self.execute(argv, &mut reply, &mut Vec::new()) {
@@ -102,7 +102,7 @@ impl Node {
         if !command.arity.admits(argv.len()) {
             return Err(self.registry.arity_text(id));
         }
-        let Run::Data(run) = command.run else { panic!("{} is no data command", command.name) };
+        let Run::Data(run) = command.run else { panic!("{} is not a data command", command.name) };
         let mut locked = lock_keys(&self.keyspace, &self.registry, id, argv, more);
         let mut effects = Effects::new(self.settings.notify);
         let db = Db::new(
@@ -133,7 +133,7 @@ impl Node {
             .into_iter()
             .map(|removal| (removal.db, removal.command))
             .collect();
-        assert_eq!(call.db.index(), self.db, "a handler leaves the database selected that it met");
+        assert_eq!(call.db.index(), self.db, "a handler must restore the selected database");
         drop(call);
         drop(locked);
         if effects.needs_more() {
@@ -156,7 +156,7 @@ impl Node {
         failed: bool,
     ) {
         self.stream.extend_from_slice(expired);
-        assert!(effects.changes() == 0 || is_write, "{argv:?} changed data but is no write");
+        assert!(effects.changes() == 0 || is_write, "{argv:?} changed data but is not a write");
         assert!(!failed || effects.changes() == 0, "{argv:?} failed after it changed data");
         match effects.rewritten() {
             Some(commands) => self.stream.extend(commands.iter().map(|c| (self.db, c.clone()))),
@@ -169,14 +169,14 @@ impl Node {
     /// A replica that has applied this node's stream at another time with another seed.
     ///
     /// # Panics
-    /// When it refuses a command of the stream.
+    /// If the replica rejects a replicated command.
     pub fn replica(&self) -> Node {
         let mut replica = Node::new(0, 0);
         self.replicate_to(&mut replica);
         replica
     }
 
-    /// As [`Node::replica`], in a node that is there: to make one takes long where that is watched.
+    /// Like [`Node::replica`], but reuses a node, since creating one is slow under instrumentation.
     pub fn replicate_to(&self, replica: &mut Node) {
         replica.begin_again(0x5eed, self.now.0 + 777_777);
         replica.policy = ExpiryPolicy::Ignore;
@@ -210,7 +210,7 @@ impl Node {
         self.stream.iter().map(|(_, args)| text(args)).collect()
     }
 
-    /// Forgets all data and who said what, as if it were new.
+    /// Resets all data and connection state.
     pub fn begin_again(&mut self, seed: u64, now: i64) {
         self.flush();
         self.random = Random::new(seed);
@@ -220,7 +220,7 @@ impl Node {
         self.fieldsets = Fieldsets::default();
     }
 
-    /// Forgets all data.
+    /// Removes all data.
     pub fn flush(&mut self) {
         let _ = self.keyspace.flush(DbSet::All);
         self.stream.clear();
@@ -228,7 +228,7 @@ impl Node {
     }
 }
 
-/// Holds the slots of the command's keys, and `more`.
+/// Locks the slots of the command's keys, and `more`.
 fn lock_keys<'k>(
     keyspace: &'k Keyspace,
     registry: &Registry,
@@ -237,7 +237,7 @@ fn lock_keys<'k>(
     more: &[Slot],
 ) -> Locked<'k> {
     let mut keys = Vec::new();
-    // Arguments that hold no keys get no locks; the handler has to refuse them first.
+    // Malformed key arguments get no locks; the handler must reject them before accessing data.
     let _ = registry.keys_of(id, argv, &mut keys);
     let mut slots: Vec<_> = keys.iter().map(|index| keyspace.key(&argv[*index]).slot).collect();
     slots.extend_from_slice(more);
@@ -283,11 +283,12 @@ fn shown_list(items: &[Value], indent: usize) -> String {
     text
 }
 
-/// Runs a row's script and compares every reply, then replays what it propagated on a replica and
-/// compares the data. A line `@advance 1500` lets milliseconds pass; `@flush` forgets all data.
+/// Runs a command's example script and checks every reply, then replays the stream on a replica and
+/// compares the data. `@advance 1500` advances the clock by milliseconds; `@flush` removes all
+/// data.
 ///
 /// # Errors
-/// With the dialogue as it really went, when it is not the script.
+/// Returns the actual transcript if it differs from the script.
 pub(crate) fn check_script(name: &str, script: &str) -> Result<(), String> {
     let mut node = Node::new(42, 1_700_000_000_000);
     let mut really = String::new();
@@ -303,7 +304,7 @@ pub(crate) fn check_script(name: &str, script: &str) -> Result<(), String> {
         }
     }
     if really != script {
-        return Err(format!("{name} went:\n{really}\nthe row says:\n{script}"));
+        return Err(format!("{name} produced:\n{really}\nexpected:\n{script}"));
     }
     let replica = node.replica();
     if replica.digest(node.now) != node.digest(node.now) {

@@ -7,7 +7,7 @@ use crate::command::{Command, Flags, Run};
 use crate::testing::{Node, check_script, check_stream};
 use crate::{Access, Arity, Found, KeyShape, Registry};
 
-/// Every row, with its full name and how many words name it.
+/// Every table entry, with its full name and the number of words in that name.
 fn rows() -> Vec<(String, &'static Command, usize)> {
     crate::all()
         .flat_map(|command| {
@@ -39,15 +39,15 @@ fn rows_are_complete() {
             assert!(row.script.contains(&format!("> {script_name}")), "{name} is in its script");
             let (read, write) = (row.flags.has(Flags::READ), row.flags.has(Flags::WRITE));
             assert!(read != write, "{name} either reads or writes");
-            // To Redis, what a group has pending is nothing that is written.
+            // Redis does not count PEL changes as writes to the key.
             let writes = (write || row.flags.has(Flags::MAY_REPLICATE)) && name != "xreadgroup";
             assert_eq!(row.writes_a_key(), writes, "{name} is a write if it writes a key");
         }
     }
 }
 
-/// Whether an argument may be left out or repeated, is a choice of shorter and longer ones, or a
-/// group with one that is so.
+/// Whether an argument has variable length: it is optional, repeatable, a choice between different
+/// lengths, or a group containing such an argument.
 fn is_open(arg: &Arg) -> bool {
     let lengths = || arg.args.iter().map(Arg::len_min);
     let differ = arg.kind == ArgKind::OneOf && lengths().min() != lengths().max();
@@ -254,9 +254,9 @@ fn command_replies_have_redis_shapes() {
         (
             "DOCS object|freq",
             Protocol::Resp3,
-            "%1|$11|object|freq|%5|$7|summary|$76|Tells the logarithm of how often the key has \
-             been used, under an LFU policy.|$5|since|$5|4.0.0|$5|group|$7|generic|$10|complexity|\
-             $4|O(1)|$9|arguments|*1|%3|$4|name|$3|key|$4|type|$3|key|$14|key_spec_index|:0|",
+            "%1|$11|object|freq|%5|$7|summary|$69|Returns the key's logarithmic access counter. \
+             Requires an LFU \
+             policy.|$5|since|$5|4.0.0|$5|group|$7|generic|$10|complexity|$4|O(1)|$9|arguments|*1|%3|$4|name|$3|key|$4|type|$3|key|$14|key_spec_index|:0|",
         ),
         ("DOCS nosuch", Protocol::Resp2, "*0|"),
         ("LIST FILTERBY PATTERN object|f*", Protocol::Resp2, "*1|$11|object|freq|"),

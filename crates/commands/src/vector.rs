@@ -1,7 +1,6 @@
-//! The vector set family: names with vectors, found by what lies near.
+//! Vector set commands: similarity search over named vectors.
 //!
-//! Everything that a command does to a set follows from its arguments and the set, so commands
-//! propagate as they are and every replica builds the same graph.
+//! Commands are deterministic, so they propagate verbatim and every replica builds the same graph.
 
 mod add;
 mod change;
@@ -23,10 +22,10 @@ use crate::number::parse_integer;
 
 const INVALID_VECTOR: CmdError = CmdError::text("ERR invalid vector specification");
 
-/// What a client may say about how far to look when an element is added.
+/// Maximum `EF` (build exploration factor) of `VADD`.
 const EFFORT_MAX: u64 = 1_000_000;
 
-/// Whether there is an argument at `index` and it is this word.
+/// Whether the argument at `index` exists and equals this keyword.
 fn is_word(argv: Args<'_>, index: usize, word: &str) -> bool {
     argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
@@ -37,7 +36,7 @@ fn at_least(argv: Args<'_>, index: usize, least: u64) -> Option<u64> {
     (number >= least).then_some(number)
 }
 
-/// Reads `FP32 bytes` or `VALUES n number…` at `index`: the vector, and the index behind it.
+/// Parses `FP32 bytes` or `VALUES n number…` at `index`. Returns the vector and the next index.
 fn parse_vector(argv: Args<'_>, index: usize) -> Result<(Vec<f32>, usize), CmdError> {
     let (vector, end): (Vec<f32>, usize) = if is_word(argv, index, "FP32") {
         let bytes = argv.get(index + 1).ok_or(INVALID_VECTOR)?;
@@ -53,7 +52,7 @@ fn parse_vector(argv: Args<'_>, index: usize) -> Result<(Vec<f32>, usize), CmdEr
     } else {
         return Err(INVALID_VECTOR);
     };
-    // A vector whose length is no number is near nothing.
+    // Distances are undefined for a vector with a non-finite norm.
     let length = vector.iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>().sqrt() as f32;
     if vector.is_empty() || vector.len() > DIM_MAX || !length.is_finite() {
         return Err(INVALID_VECTOR);
@@ -66,7 +65,7 @@ fn dimension_mismatch(got: usize, has: usize) -> CmdError {
     CmdError::Other(text.into())
 }
 
-/// How near two vectors are whose distance this is: from 0, the opposite direction, to 1, the same.
+/// Converts a cosine distance to a similarity from 0 (opposite) to 1 (same direction).
 fn similarity(distance: f32) -> f64 {
     (1.0 - f64::from(distance) / 2.0).clamp(0.0, 1.0)
 }

@@ -1,4 +1,4 @@
-//! The sorted-set family; those that wait are in [`blocking`].
+//! Sorted set commands. The blocking ones are in [`blocking`].
 
 use crate::arg::Arg;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
@@ -70,7 +70,7 @@ const fn zset_command(name: &'static str, arity: Arity, flags: Flags) -> Command
     Command { name, arity, flags, group: Group::SortedSet, ..Command::BLANK }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::RW.and(Access::UPDATE))],
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::block("data", &[Arg::double("score"), MEMBER]).multiple(),
         ],
         since: "1.2.0",
-        summary: "Adds members to a sorted set, or gives them other scores.",
+        summary: "Adds members to a sorted set, or changes their scores.",
         complexity: "O(log(N)) for each member.",
         history: &[
             ("2.4.0", "Several members."),
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ_UPDATE)],
         args: &[KEY, Arg::integer("increment"), MEMBER],
         since: "1.2.0",
-        summary: "Adds to the score of a member, which begins at 0 if it is new.",
+        summary: "Increments a member's score. A new member starts at 0.",
         complexity: "O(log(N)) with the number of members.",
         run: Run::Data(add::zincrby),
         script: "> ZINCRBY z 1.5 a\n1.5\n> ZINCRBY z -3 a\n-1.5\n> ZINCRBY z inf a\ninf\n\
@@ -123,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: TRIM_KEY,
         args: &[KEY, MEMBER.multiple()],
         since: "1.2.0",
-        summary: "Removes members from a sorted set, and the key with its last member.",
+        summary: "Removes members from a sorted set, deleting the key if it becomes empty.",
         complexity: "O(log(N)) for each member.",
         history: &[("2.4.0", "Several members.")],
         run: Run::Data(add::zrem),
@@ -134,7 +134,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[KEY],
         since: "1.2.0",
-        summary: "Tells how many members a sorted set has.",
+        summary: "Counts the members of a sorted set.",
         run: Run::Data(read::zcard),
         script: "> ZADD z 1 a 2 b\n2\n> ZCARD z\n2\n> ZCARD absent\n0\n",
         ..zset_command("zcard", Arity::Exactly(2), READ_FAST)
@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, MEMBER],
         since: "1.2.0",
-        summary: "Tells the score of a member.",
+        summary: "Returns the score of a member.",
         run: Run::Data(read::zscore),
         script: "> ZADD z 1.5 a\n1\n> ZSCORE z a\n1.5\n> ZSCORE z b\n(nil)\n> ZSCORE absent a\n(nil)\n",
         ..zset_command("zscore", Arity::Exactly(3), READ_FAST)
@@ -152,7 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, MEMBER.multiple()],
         since: "6.2.0",
-        summary: "Tells the scores of several members.",
+        summary: "Returns the scores of several members.",
         complexity: "O(1) for each member.",
         run: Run::Data(read::zmscore),
         script: "> ZADD z 1 a 2 b\n2\n> ZMSCORE z b x a\n1) 2\n2) (nil)\n3) 1\n\
@@ -163,7 +163,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, MEMBER, WITHSCORE],
         since: "2.0.0",
-        summary: "Tells how many members have a lower place than a member.",
+        summary: "Returns a member's rank, counted from the lowest score.",
         complexity: "O(log(N)) with the number of members.",
         history: &[("7.2.0", "`WITHSCORE`.")],
         run: Run::Data(read::zrank),
@@ -176,7 +176,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, MEMBER, WITHSCORE],
         since: "2.0.0",
-        summary: "Tells how many members have a higher place than a member.",
+        summary: "Returns a member's rank, counted from the highest score.",
         complexity: "O(log(N)) with the number of members.",
         history: &[("7.2.0", "`WITHSCORE`.")],
         run: Run::Data(read::zrevrank),
@@ -187,7 +187,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: KEY_SCORES,
         since: "2.0.0",
-        summary: "Counts the members whose scores lie between two bounds.",
+        summary: "Counts the members in a score range.",
         complexity: "O(log(N)) with the number of members.",
         run: Run::Data(range::zcount),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZCOUNT z -inf +inf\n3\n> ZCOUNT z (1 3\n2\n\
@@ -198,7 +198,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: KEY_LEX,
         since: "2.8.9",
-        summary: "Counts the members between two texts, where all scores are equal.",
+        summary: "Counts the members in a lexicographic range, assuming equal scores.",
         complexity: "O(log(N)) with the number of members.",
         run: Run::Data(range::zlexcount),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZLEXCOUNT z - +\n3\n> ZLEXCOUNT z [b (c\n1\n\
@@ -217,7 +217,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             WITHSCORES,
         ],
         since: "1.2.0",
-        summary: "Returns members by rank, by score or by text, in either direction.",
+        summary: "Returns members by rank, score or lexicographic range, in either direction.",
         complexity: LOG_AND_MORE,
         history: &[("6.2.0", "`REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
         run: Run::Data(range::zrange),
@@ -243,7 +243,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             LIMIT,
         ],
         since: "6.2.0",
-        summary: "Stores what `ZRANGE` would return, with its scores, at another key.",
+        summary: "Stores the result of `ZRANGE`, with scores, at another key.",
         complexity: "O(log(N)+M*log(M)) with N members of which M are stored.",
         run: Run::Data(range::zrangestore),
         script: "> ZADD {z} 1 a 2 b 3 c\n3\n> ZRANGESTORE {z}2 {z} 1 -1\n2\n\
@@ -267,7 +267,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, Arg::double("min"), Arg::double("max"), WITHSCORES.since("2.0.0"), LIMIT],
         since: "1.0.5",
-        summary: "Returns the members whose scores lie between two bounds.",
+        summary: "Returns the members in a score range.",
         complexity: LOG_AND_MORE,
         deprecated: replaced("`ZRANGE` with the `BYSCORE` argument"),
         history: &[("2.0.0", "`WITHSCORES`.")],
@@ -282,7 +282,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, Arg::double("max"), Arg::double("min"), WITHSCORES, LIMIT],
         since: "2.2.0",
-        summary: "Returns the members whose scores lie between two bounds, the highest first.",
+        summary: "Returns the members in a score range, highest first.",
         complexity: LOG_AND_MORE,
         deprecated: replaced("`ZRANGE` with the `REV` and `BYSCORE` arguments"),
         run: Run::Data(range::zrevrangebyscore),
@@ -293,7 +293,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, Arg::string("min"), Arg::string("max"), LIMIT],
         since: "2.8.9",
-        summary: "Returns the members between two texts, where all scores are equal.",
+        summary: "Returns the members in a lexicographic range, assuming equal scores.",
         complexity: LOG_AND_MORE,
         deprecated: replaced("`ZRANGE` with the `BYLEX` argument"),
         run: Run::Data(range::zrangebylex),
@@ -304,7 +304,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, Arg::string("max"), Arg::string("min"), LIMIT],
         since: "2.8.9",
-        summary: "Returns the members between two texts, the last first.",
+        summary: "Returns the members in a lexicographic range, in reverse order.",
         complexity: LOG_AND_MORE,
         deprecated: replaced("`ZRANGE` with the `REV` and `BYLEX` arguments"),
         run: Run::Data(range::zrevrangebylex),
@@ -315,7 +315,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: TRIM_KEY,
         args: KEY_RANKS,
         since: "2.0.0",
-        summary: "Removes the members with some ranks.",
+        summary: "Removes the members in a range of ranks.",
         complexity: LOG_AND_REMOVED,
         run: Run::Data(range::zremrangebyrank),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYRANK z 0 -2\n2\n> ZRANGE z 0 -1\n1) c\n\
@@ -326,7 +326,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: TRIM_KEY,
         args: KEY_SCORES,
         since: "1.2.0",
-        summary: "Removes the members whose scores lie between two bounds.",
+        summary: "Removes the members in a score range.",
         complexity: LOG_AND_REMOVED,
         run: Run::Data(range::zremrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYSCORE z -inf (3\n2\n> ZRANGE z 0 -1\n1) c\n",
@@ -336,7 +336,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: TRIM_KEY,
         args: KEY_LEX,
         since: "2.8.9",
-        summary: "Removes the members between two texts, where all scores are equal.",
+        summary: "Removes the members in a lexicographic range, assuming equal scores.",
         complexity: LOG_AND_REMOVED,
         run: Run::Data(range::zremrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZREMRANGEBYLEX z [a (c\n2\n> ZRANGE z 0 -1\n1) c\n",
@@ -346,8 +346,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: POP_KEY,
         args: &[KEY, Arg::integer("count").optional()],
         since: "5.0.0",
-        summary: "Takes the members with the lowest scores out of a sorted set.",
-        complexity: "O(log(N)*M) with N members of which M are taken.",
+        summary: "Pops the members with the lowest scores from a sorted set.",
+        complexity: "O(log(N)*M) with N members of which M are popped.",
         run: Run::Data(pop::zpopmin),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMIN z\n1) a\n2) 1\n> ZPOPMIN z 5\n1) b\n2) 2\n3) c\n\
             4) 3\n> EXISTS z\n0\n> ZPOPMIN z\n(empty array)\n> ZPOPMIN z -1\n\
@@ -358,8 +358,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: POP_KEY,
         args: &[KEY, Arg::integer("count").optional()],
         since: "5.0.0",
-        summary: "Takes the members with the highest scores out of a sorted set.",
-        complexity: "O(log(N)*M) with N members of which M are taken.",
+        summary: "Pops the members with the highest scores from a sorted set.",
+        complexity: "O(log(N)*M) with N members of which M are popped.",
         run: Run::Data(pop::zpopmax),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZPOPMAX z\n1) c\n2) 3\n> ZPOPMAX z 0\n(empty array)\n",
         ..zset_command("zpopmax", Arity::AtLeast(2), WRITE_FAST)
@@ -368,8 +368,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::counted(1, Access::POP)],
         args: &[NUMKEYS, KEYS, WHERE, Arg::integer("count").token("COUNT").optional()],
         since: "7.0.0",
-        summary: "Takes members out of the first of several sorted sets that has any.",
-        complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are taken.",
+        summary: "Pops members from the first non-empty sorted set.",
+        complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are popped.",
         run: Run::Data(pop::zmpop),
         script: "> ZADD {z}2 1 a 2 b 3 c\n3\n> ZMPOP 2 {z}1 {z}2 MIN\n1) {z}2\n2) 1) 1) a\n      2) 1\n\
             > ZMPOP 1 {z}2 MAX COUNT 9\n1) {z}2\n2) 1) 1) c\n      2) 3\n   2) 1) b\n      2) 2\n\
@@ -407,8 +407,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("count").token("COUNT").optional(),
         ],
         since: "2.8.0",
-        summary: "Walks through the members of a sorted set, some in each call.",
-        complexity: "O(1) for each call, O(N) for a whole walk.",
+        summary: "Iterates over a sorted set's members with a cursor.",
+        complexity: "O(1) for each call, O(N) for a full iteration.",
         tips: &["nondeterministic_output"],
         run: Run::Data(read::zscan),
         script: "> ZADD z 1 a 2.5 b\n2\n> ZSCAN z 0\n1) 0\n2) 1) a\n   2) 1\n   3) b\n   4) 2.5\n\
@@ -420,8 +420,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: COUNTED_KEYS,
         args: &[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITHSCORES],
         since: "6.2.0",
-        summary: "Returns the members of any of several sorted sets or sets.",
-        complexity: "O(N*log(N)) with the members of all.",
+        summary: "Computes the union of sorted sets or sets.",
+        complexity: "O(N*log(N)) with N members in all inputs.",
         run: Run::Data(combine::zunion),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> SADD {z}3 c\n1\n\
             > ZUNION 3 {z}1 {z}2 {z}3 WITHSCORES\n1) a\n2) 1\n3) c\n4) 1\n5) b\n6) 12\n\
@@ -436,8 +436,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: COUNTED_KEYS,
         args: &[NUMKEYS, KEYS, WEIGHTS, AGGREGATE, WITHSCORES],
         since: "6.2.0",
-        summary: "Returns the members that all of several sorted sets or sets have.",
-        complexity: "O(N*K)+O(M*log(M)) with N members of the smallest, K keys and M results.",
+        summary: "Computes the intersection of sorted sets or sets.",
+        complexity: "O(N*K)+O(M*log(M)) with N members in the smallest input, K keys and M results.",
         run: Run::Data(combine::zinter),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZINTER 2 {z}1 {z}2 WITHSCORES\n1) b\n\
             2) 12\n> ZINTER 2 {z}1 {z}2 AGGREGATE MIN\n1) b\n\
@@ -449,8 +449,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: COUNTED_KEYS,
         args: &[NUMKEYS, KEYS, Arg::integer("limit").token("LIMIT").optional()],
         since: "7.0.0",
-        summary: "Counts the members that all of several sorted sets or sets have.",
-        complexity: "O(N*K) with N members of the smallest and K keys.",
+        summary: "Counts the members in the intersection of sorted sets or sets.",
+        complexity: "O(N*K) with N members in the smallest input and K keys.",
         run: Run::Data(combine::zintercard),
         script: "> ZADD {z}1 1 a 2 b 3 c\n3\n> ZADD {z}2 1 a 2 b\n2\n> ZINTERCARD 2 {z}1 {z}2\n2\n\
             > ZINTERCARD 2 {z}1 {z}2 LIMIT 1\n1\n> ZINTERCARD 2 {z}1 {z}2 LIMIT -1\n\
@@ -461,8 +461,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: COUNTED_KEYS,
         args: &[NUMKEYS, KEYS, WITHSCORES],
         since: "6.2.0",
-        summary: "Returns the members of the first sorted set that no other one has.",
-        complexity: "O(N*K)+O(M*log(M)) with N members of the first, K keys and M results.",
+        summary: "Computes the difference between the first sorted set and the others.",
+        complexity: "O(N*K)+O(M*log(M)) with N members in the first input, K keys and M results.",
         run: Run::Data(combine::zdiff),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZDIFF 2 {z}1 {z}2 WITHSCORES\n1) a\n\
             2) 1\n> ZDIFF 1 {z}1 WEIGHTS 2\n(error) ERR syntax error\n",
@@ -472,8 +472,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: STORE_KEYS,
         args: &[STORE_TO, NUMKEYS, STORE_FROM, WEIGHTS, AGGREGATE],
         since: "2.0.0",
-        summary: "Stores what `ZUNION` would return, with its scores, at a key.",
-        complexity: "O(N*log(N)) with the members of all.",
+        summary: "Stores the result of `ZUNION`, with scores, at a key.",
+        complexity: "O(N*log(N)) with N members in all inputs.",
         run: Run::Data(combine::zunionstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZUNIONSTORE {z}2 2 {z}1 {z}1\n2\n\
             > ZRANGE {z}2 0 -1 WITHSCORES\n1) a\n2) 2\n3) b\n4) 4\n> ZUNIONSTORE {z}2 1 absent{z}\n0\n\
@@ -484,8 +484,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: STORE_KEYS,
         args: &[STORE_TO, NUMKEYS, STORE_FROM, WEIGHTS, AGGREGATE],
         since: "2.0.0",
-        summary: "Stores what `ZINTER` would return, with its scores, at a key.",
-        complexity: "O(N*K)+O(M*log(M)) with N members of the smallest, K keys and M results.",
+        summary: "Stores the result of `ZINTER`, with scores, at a key.",
+        complexity: "O(N*K)+O(M*log(M)) with N members in the smallest input, K keys and M results.",
         run: Run::Data(combine::zinterstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZINTERSTORE {z}1 2 {z}1 {z}2\n1\n\
             > ZRANGE {z}1 0 -1 WITHSCORES\n1) b\n2) 12\n",
@@ -495,8 +495,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: STORE_KEYS,
         args: &[STORE_TO, NUMKEYS, STORE_FROM],
         since: "6.2.0",
-        summary: "Stores what `ZDIFF` would return, with its scores, at a key.",
-        complexity: "O(N*K)+O(M*log(M)) with N members of the first, K keys and M results.",
+        summary: "Stores the result of `ZDIFF`, with scores, at a key.",
+        complexity: "O(N*K)+O(M*log(M)) with N members in the first input, K keys and M results.",
         run: Run::Data(combine::zdiffstore),
         script: "> ZADD {z}1 1 a 2 b\n2\n> ZADD {z}2 10 b\n1\n> ZDIFFSTORE {z}3 2 {z}1 {z}2\n1\n\
             > ZRANGE {z}3 0 -1\n1) a\n",

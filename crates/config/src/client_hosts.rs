@@ -1,4 +1,4 @@
-//! Which host clients are told, by where they come from.
+//! Selects the host advertised to a client, based on its source address.
 
 use core::net::IpAddr;
 use std::fmt;
@@ -7,40 +7,40 @@ use std::sync::Arc;
 use crate::Kind;
 use crate::field::{BadValue, Field};
 
-/// Rules `NETWORK HOST`, of which the first that holds a client's address counts: instead of the
-/// hosts that nodes announced, the client is told this one, with the ports that they announced.
-/// For clients that come through a published port of a container or through NAT.
+/// `NETWORK HOST` rules. The first rule that matches a client's address replaces the nodes'
+/// announced hosts; ports are unchanged. For clients that connect through NAT or a published
+/// container port.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientHosts(Vec<Rule>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
     from: Origin,
-    /// None: the announced one.
+    /// `None` keeps the announced host.
     host: Option<Arc<str>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// The router of the default route: in a container, who comes through a published port.
+    /// The default gateway. In a container, this is the source of connections to a published port.
     Gateway,
-    /// The addresses that begin with these bits.
+    /// A CIDR network.
     Network(IpAddr, u8),
 }
 
 impl ClientHosts {
-    /// The host that a client from `peer` is told, if not the announced one.
+    /// Returns the host override for a client at `peer`, if any.
     pub fn of(&self, peer: IpAddr) -> Option<&Arc<str>> {
         let peer = peer.to_canonical();
         self.0.iter().find(|rule| rule.from.holds(peer))?.host.as_ref()
     }
 
-    /// Whether a rule speaks of the gateway.
+    /// Whether any rule refers to `gateway`.
     pub fn needs_gateway(&self) -> bool {
         self.0.iter().any(|rule| rule.from == Origin::Gateway)
     }
 
-    /// The same with the gateway's addresses in its place. Without one, nobody comes through it.
+    /// Resolves `gateway` rules to these addresses. Without any, those rules match no client.
     #[must_use]
     pub fn with_gateways(&self, gateways: &[IpAddr]) -> ClientHosts {
         let resolve = |rule: &Rule| match rule.from {
@@ -95,7 +95,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// As the setting is written.
+/// Formats the rules in the setting's syntax.
 impl fmt::Display for ClientHosts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rule = |rule: &Rule| format!("{} {}", rule.from, rule.host.as_deref().unwrap_or("-"));
@@ -103,7 +103,7 @@ impl fmt::Display for ClientHosts {
     }
 }
 
-/// Longer host names do not exist (RFC 1035).
+/// Maximum length of a host name (RFC 1035).
 const HOST_BYTES_MAX: usize = 253;
 
 impl Field for ClientHosts {

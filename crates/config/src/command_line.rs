@@ -3,30 +3,31 @@
 use crate::file::{UnbalancedQuotes, words_of};
 use crate::text::bytes_of;
 
-/// What a command line asks for.
+/// A parsed command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandLine {
-    /// Print the version and end.
+    /// Print the version and exit.
     Version,
-    /// Print how to use it and end.
+    /// Print usage and exit.
     Help,
-    /// Start.
+    /// Start the server.
     Start {
         /// The configuration file.
         file: Option<String>,
-        /// Whether more of it comes on the standard input.
+        /// Whether to read more configuration from standard input.
         stdin: bool,
         /// Whether `--sentinel` was among the options.
         sentinel: bool,
-        /// The options, each as the words of one line of a file.
+        /// The options, each as a tokenized config file directive.
         directives: Vec<Vec<String>>,
     },
 }
 
-/// Reads the arguments (without the program's name), of each of which [`text_of`](crate::text_of) has made text.
+/// Parses the arguments, excluding the program name. Each must have been converted with
+/// [`text_of`](crate::text_of).
 ///
 /// # Errors
-/// When quotes inside an option do not close, or a value stands where an option must.
+/// If an option has unbalanced quotes, or a value appears where an option is expected.
 pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
     match arguments {
         [only] if only == "-v" || only == "--version" => return Ok(CommandLine::Version),
@@ -40,7 +41,7 @@ pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
     let mut stdin = false;
     let mut sentinel = false;
     let mut directives: Vec<Vec<String>> = Vec::new();
-    // An option has taken its first value: from then on `--` begins the next option.
+    // Once an option has its first value, `--` starts the next option.
     let mut complete = true;
     for (index, word) in options.iter().enumerate() {
         let at_an_end = (index == 0 && file.is_none()) || index + 1 == options.len();
@@ -54,7 +55,7 @@ pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
                     directive.push(word.clone());
                     complete = true;
                 }
-                // An option whose dashes were forgotten: Redis takes it, too.
+                // Like Redis, accept an option without dashes here.
                 None if file.is_some() => directives.push(vec![word.clone()]),
                 None => return Err(format!("'{word}' is neither a file nor an option")),
             }

@@ -1,33 +1,33 @@
-//! What environment variables mean: which are settings, and of which.
+//! Maps environment variables to settings.
 
 use crate::Setting;
 use crate::store::find;
 use crate::table::SETTINGS;
 
-/// Variables that begin so are settings.
+/// Prefix of variables that configure settings.
 const PREFIX: &str = "SLOTWARD_";
 
-/// Names the file of the settings, if the command line does not.
+/// The config file path, unless given on the command line.
 pub(crate) const CONFIG_FILE: &str = "SLOTWARD_CONFIG_FILE";
 
-/// What operators' commands read: a node that is started beside them has no such settings.
+/// Variables of the CLI tools, which a node in the same environment must ignore.
 const OF_TOOLS: &[&str] =
     &["SLOTWARD_DRILL_PASSWORD", "SLOTWARD_NEW_PASS", "SLOTWARD_SENTINEL_PASS"];
 
-/// What a variable sets.
+/// The meaning of a variable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Variable {
-    /// The setting that is called by this name, if there is one.
+    /// Holds the value of this setting.
     Value(&'static Setting),
-    /// The same, whose value is in a file.
+    /// Names a file that holds the value of this setting.
     InFile(&'static Setting),
     /// No setting has this name.
     Unknown,
 }
 
-/// What a variable sets, if it is one of ours.
+/// Classifies a variable. Returns `None` if it is not meant as a setting.
 pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
-    // An editor's mark at the beginning of a file of variables would be part of the first name.
+    // Strip a byte order mark, which an env file may prepend to its first name.
     let name = key.trim_start_matches('\u{feff}').strip_prefix(PREFIX)?;
     if key.ends_with(CONFIG_FILE) || OF_TOOLS.contains(&key) || is_about_a_service(name, value) {
         return None;
@@ -39,21 +39,21 @@ pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
     })
 }
 
-/// The name of a variable as a setting's would be written.
+/// Converts a variable name to a setting name.
 pub(crate) fn dashed(key: &str) -> String {
     let name = key.trim_start_matches('\u{feff}');
     name.strip_prefix(PREFIX).unwrap_or(name).to_ascii_lowercase().replace('_', "-")
 }
 
-/// The setting of a name in which `-` cannot be written.
+/// Looks up a setting by a name that uses `_` for `-`.
 fn named(name: &str) -> Option<&'static Setting> {
     let dashed = dashed(name);
     let exact = SETTINGS.iter().find(|row| row.name.replace('_', "-") == dashed);
     exact.or_else(|| find(&dashed))
 }
 
-/// Whether Kubernetes has set this variable because a Service is called `slotward` or `slotward-…`: every
-/// container of the namespace is told its address so, as Docker's links once did.
+/// Whether this is a Docker-style link variable, which Kubernetes injects into every container of
+/// the namespace for a Service named `slotward` or `slotward-…`.
 fn is_about_a_service(name: &str, value: &str) -> bool {
     const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
     let words: Vec<&str> = name.split('_').collect();

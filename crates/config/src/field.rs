@@ -1,9 +1,9 @@
-//! How the words of a setting become a typed value and text again.
+//! Parsing and formatting of setting values.
 
 use crate::Kind;
 use crate::text::{bytes_of, has_raw_bytes, text_of};
 
-/// Why a value does not fit a setting. The texts are those that Redis's users know.
+/// An invalid setting value. The texts match Redis.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadValue {
     /// Neither yes nor no.
@@ -21,13 +21,13 @@ pub enum BadValue {
     /// Neither a number of bytes nor a percentage.
     #[error("argument must be a memory or percent value")]
     NotMemoryOrPercent,
-    /// A word outside the setting's choices.
+    /// Not one of the setting's choices.
     #[error("argument(s) must be one of the following: {0}")]
     NotAChoice(String),
-    /// Too few or too many words.
+    /// Wrong number of arguments.
     #[error("wrong number of arguments")]
     WrongCount,
-    /// Anything else; the text says it.
+    /// Any other error, with its message.
     #[error("{0}")]
     Other(String),
 }
@@ -40,8 +40,8 @@ impl BadValue {
 
 /// A type that a setting can have.
 pub(crate) trait Field {
-    /// Takes over the words of one directive. `first` is false when an earlier line of the same
-    /// source already named this setting: lists that may be written on several lines then add.
+    /// Applies the arguments of one directive. `first` is false if the same source already set this
+    /// setting, in which case multi-line lists append.
     fn update(&mut self, kind: Kind, words: &[String], first: bool) -> Result<(), BadValue>;
 
     /// The value as `CONFIG GET` prints it.
@@ -70,7 +70,7 @@ impl Field for bool {
     }
 }
 
-/// The integer types share the 64-bit parse; the range of the row keeps them in their own.
+/// All integer types parse as `i64`; each setting's range keeps the value within its type.
 macro_rules! integer_fields {
     ($($integer:ty)*) => { $(
         impl Field for $integer {
@@ -94,7 +94,7 @@ fn parse_integer(kind: Kind, word: &str) -> Result<i64, BadValue> {
         Kind::Int(low, high) => (word.parse().map_err(|_| BadValue::NotInteger)?, low, high),
         Kind::Clamped(low, high) => {
             let number: i64 = word.parse().map_err(|_| BadValue::NotInteger)?;
-            // As Redis does, for whom only these numbers are none.
+            // As in Redis, negative values are rejected and all others are clamped.
             (if number < 0 { number } else { number.clamp(low, high) }, low, high)
         }
         Kind::Octal => (i64::from_str_radix(word, 8).map_err(|_| BadValue::NotInteger)?, 0, 0o777),
@@ -131,13 +131,13 @@ impl Field for String {
     fn update(&mut self, kind: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         let word = single(words)?;
         if has_raw_bytes(word) {
-            return Err(BadValue::other("the value is no UTF-8 text"));
+            return Err(BadValue::other("the value is not valid UTF-8"));
         }
         if let Kind::Name = kind
             && (word.is_empty() || !word.bytes().all(is_name_byte))
         {
             return Err(BadValue::other(
-                "a name is made of letters, digits, '-', '_' and '.', and is not empty",
+                "a name must be non-empty and contain only letters, digits, '-', '_' and '.'",
             ));
         }
         word.clone_into(self);
@@ -165,7 +165,7 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
-/// A word out of a fixed list.
+/// One of a fixed list of choices.
 impl Field for &'static str {
     fn update(&mut self, kind: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         *self = choice(kind, single(words)?)?;
@@ -186,7 +186,7 @@ pub(crate) fn choice(kind: Kind, word: &str) -> Result<&'static str, BadValue> {
         .ok_or_else(|| BadValue::NotAChoice(choices.join(", ")))
 }
 
-/// Words on one line; an empty word alone empties the list.
+/// A list on one line. A single empty argument clears it.
 impl Field for Vec<String> {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         *self = words.iter().filter(|word| !word.is_empty()).cloned().collect();

@@ -1,8 +1,8 @@
-//! The syntax of `redis.conf`: a directive per line, words in quotes.
+//! The `redis.conf` syntax: one directive per line, with optionally quoted arguments.
 
 use crate::text::{byte_behind, text_of};
 
-/// A line whose quotes do not close, or with bytes that are no text.
+/// A line has unbalanced quotes or invalid UTF-8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("Unbalanced quotes in configuration line")]
 pub struct UnbalancedQuotes;
@@ -10,11 +10,11 @@ pub struct UnbalancedQuotes;
 /// A directive of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Line<'a> {
-    /// The number of its line, from 1.
+    /// One-based line number.
     pub(crate) number: usize,
-    /// As it was written.
+    /// The raw line.
     pub(crate) bytes: &'a [u8],
-    /// Its words, as [`text_of`] makes text of them.
+    /// The arguments, converted with [`text_of`].
     pub(crate) words: Result<Vec<String>, UnbalancedQuotes>,
 }
 
@@ -31,13 +31,13 @@ pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = Line<'_>> {
 /// quote ends the word.
 ///
 /// # Errors
-/// When a quote is not closed, text follows a closing quote at once, or a word is no UTF-8.
+/// If a quote is unclosed or directly followed by text, or an argument is not valid UTF-8.
 pub fn split_words(line: &str) -> Result<Vec<String>, UnbalancedQuotes> {
     let text = |word| String::from_utf8(word).map_err(|_| UnbalancedQuotes);
     split(line.as_bytes())?.into_iter().map(text).collect()
 }
 
-/// The same for a line whose words may be any bytes, which [`text_of`] makes text.
+/// Like `split_words`, but accepts arbitrary bytes and converts them with [`text_of`].
 pub(crate) fn words_of(line: &[u8]) -> Result<Vec<String>, UnbalancedQuotes> {
     Ok(split(line)?.iter().map(|word| text_of(word)).collect())
 }
@@ -55,7 +55,7 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
     }
 }
 
-/// The word at the start of `rest`, and what stands behind it.
+/// Returns the first argument of `rest` and the remaining input.
 fn one_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     let mut word = Vec::new();
     while let [byte, behind @ ..] = rest {
@@ -76,7 +76,7 @@ fn one_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     Ok((word, rest))
 }
 
-/// Reads up to the closing quote; what stands behind it.
+/// Reads up to the closing quote and returns the remaining input.
 fn quoted<'a>(
     quote: u8,
     mut rest: &'a [u8],
@@ -114,7 +114,7 @@ fn unescape(byte: u8) -> u8 {
     }
 }
 
-/// A word as a line of a file writes it: in quotes if it needs them.
+/// Quotes an argument for a config file if necessary.
 pub fn quote_word(word: &str) -> String {
     let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | '#');
     if !word.is_empty() && word.chars().all(plain) { word.to_owned() } else { in_quotes(word) }
@@ -139,7 +139,7 @@ fn in_quotes(word: &str) -> String {
     quoted
 }
 
-/// Words as one line that reads back the same: the first as it is, the others in quotes.
+/// Joins arguments into a line that round-trips, quoting all but the first.
 pub(crate) fn quote_line(words: &[String]) -> String {
     let mut line = words.first().cloned().unwrap_or_default();
     for word in words.iter().skip(1) {

@@ -1,17 +1,16 @@
-//! Every setting as one table row, and the places that settings come from.
+//! The settings table and the configuration sources.
 //!
-//! A row of [`SETTINGS`] is all that is known about a setting: name, aliases, form, default, when
-//! it may change, documentation. The typed struct [`Settings`], the parsers of `redis.conf` files,
-//! `redis-server`'s command line, YAML and the environment, `CONFIG GET|SET` and the documentation
-//! page come from it.
+//! A row of [`SETTINGS`] fully describes a setting: name, aliases, type, default, mutability and
+//! documentation. The table drives the typed [`Settings`] struct, the parsers for `redis.conf`, the
+//! `redis-server` command line, YAML and the environment, `CONFIG GET|SET`, and the reference page.
 //!
 //! Later sources win: the defaults, then the file (with what it includes), then the environment
 //! (`SLOTWARD_*`), then the command line.
 //!
-//! Reads no file and no environment itself: the process hands both in ([`Sources`]).
+//! This crate does no I/O. The caller supplies files and the environment through [`Sources`].
 //!
-//! **Invariant:** a [`Config`] that exists has passed every check, the ones between settings
-//! included; a refused change leaves it as it was.
+//! **Invariant:** every [`Config`] has passed all validation, including cross-setting checks. A
+//! rejected change leaves it unmodified.
 
 mod client_hosts;
 mod command_line;

@@ -1,4 +1,4 @@
-//! Putting the sources together: defaults, file, standard input, environment, command line.
+//! Merges the configuration sources: defaults, file, standard input, environment and command line.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,21 +14,22 @@ use crate::table::RETIRED;
 use crate::text::{bytes_of, plain_text, text_of};
 use crate::yaml::{self, Directive};
 
-/// Files may include files this deep.
+/// Maximum nesting depth of `include`.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
-/// Reads the file of this path, or all files that this pattern means, in order: their paths and
-/// contents, or why not.
+/// Reads the files that match a path or glob pattern, and returns their paths and contents in
+/// order.
 pub type ReadFiles<'a> = dyn FnMut(&str) -> Result<Vec<(String, Vec<u8>)>, String> + 'a;
 
-/// Where settings come from; the process reads files and environment, this crate does not. What it hands over as
-/// text, [`text_of`] has made of bytes.
+/// The configuration sources, supplied by the caller. Strings must have been converted with
+/// [`text_of`].
 pub struct Sources<'a> {
-    /// The file; one that ends in `.yaml` or `.yml`, in any case, is YAML, any other has `redis.conf`'s syntax.
+    /// The config file. It is parsed as YAML if it ends in `.yaml` or `.yml` (ignoring case), and
+    /// otherwise as `redis.conf`.
     pub file: Option<&'a str>,
-    /// What came on the standard input, if it was asked for.
+    /// The contents of standard input, if requested.
     pub stdin: Option<&'a [u8]>,
-    /// All environment variables; those that do not begin with `SLOTWARD_` are passed over.
+    /// All environment variables. Only `SLOTWARD_*` are used.
     pub environment: &'a [(String, String)],
     /// The options of the command line.
     pub directives: &'a [Vec<String>],
@@ -36,7 +37,7 @@ pub struct Sources<'a> {
     pub read: &'a mut ReadFiles<'a>,
 }
 
-/// Why the start ended: where, the line, the reason.
+/// A fatal configuration error, with its location, line and cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadError {
     place: String,
@@ -60,8 +61,8 @@ impl std::error::Error for LoadError {}
 /// Loads the settings on top of `base` (the defaults, which differ between server and sentinel).
 ///
 /// # Errors
-/// When a source cannot be read, names an unknown setting or gives a bad value, or when settings
-/// do not fit each other; the error says where.
+/// If a source is unreadable, has an unknown setting or invalid value, or settings conflict. The
+/// error gives the location.
 pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
     let mut loader = Loader { config: base, seen: BTreeSet::new(), read: sources.read };
     let from_environment = |name: &str| {
@@ -97,8 +98,8 @@ pub fn is_yaml(path: &str) -> bool {
     matches!(extension.as_deref(), Some("yaml" | "yml"))
 }
 
-/// The settings that a file's text gives, or only what the files say that it includes. Those are as they were when
-/// `config` was loaded. What is wrong counts as not said: the text was read before.
+/// Parses the settings of `text`, or only of its includes, using the include contents cached in
+/// `config`. Errors are ignored, since the text was loaded before.
 pub(crate) fn load_again(text: &str, config: &Config, only_included: bool) -> Config {
     let mut read = |path: &str| Ok(config.included(path));
     let mut loader = Loader { config: Config::new(), seen: BTreeSet::new(), read: &mut read };
@@ -114,7 +115,7 @@ pub(crate) fn load_again(text: &str, config: &Config, only_included: bool) -> Co
 
 struct Loader<'a> {
     config: Config,
-    /// Settings that the present source has named: later lines of the same source add to them.
+    /// Settings already set by the current source. Its later lines append to them.
     seen: BTreeSet<&'static str>,
     read: &'a mut ReadFiles<'a>,
 }
@@ -124,7 +125,7 @@ impl Loader<'_> {
         let fail =
             |cause: String| LoadError { place: place.to_owned(), line: path.to_owned(), cause };
         if depth > INCLUDE_DEPTH_MAX {
-            return Err(fail("files include each other too deep".to_owned()));
+            return Err(fail("includes are nested too deeply".to_owned()));
         }
         let files = (self.read)(path).map_err(fail)?;
         if depth > 0 {
@@ -175,7 +176,7 @@ impl Loader<'_> {
     fn environment(&mut self, variables: &[(String, String)]) -> Result<(), LoadError> {
         self.seen.clear();
         for (key, value) in variables {
-            // The end of a line that Windows wrote.
+            // Strip Windows line endings.
             let value = value.trim_end_matches('\r');
             let Some(variable) = variable(key, value) else { continue };
             // Templates leave a variable empty when the secret comes from a file.
@@ -199,7 +200,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// What a file holds that holds nothing but a secret.
+    /// Reads a secret from a file.
     fn secret(&mut self, path: &str, place: &str) -> Result<String, LoadError> {
         let fail =
             |cause: String| LoadError { place: place.to_owned(), line: path.to_owned(), cause };
@@ -207,17 +208,17 @@ impl Loader<'_> {
         let bytes = files.into_iter().map(|(_, bytes)| bytes).next().unwrap_or_default();
         let secret = secret_in_file(&bytes).map_err(|error| fail(error.to_string()))?;
         if secret.is_empty() {
-            return Err(fail("the file is empty: it has to hold the secret".to_owned()));
+            return Err(fail("the file is empty: it must contain the secret".to_owned()));
         }
         if secret.contains(&b'\n') || secret.trim_ascii().len() < secret.len() {
             self.config.warn(format!(
-                "the secret in {path} has several lines, or blanks at an end: they are part of it"
+                "the secret in {path} has several lines or surrounding whitespace, all of which is part of the secret"
             ));
         }
         Ok(text_of(secret))
     }
 
-    /// Refuses a password that YAML takes for nothing: one that begins with `#` is a comment there.
+    /// Rejects a null YAML password. An unquoted password that starts with `#` parses as a comment.
     fn refuse_no_password(&self, words: &[String], place: &str) -> Result<(), LoadError> {
         match find(&words[0]).filter(|row| row.opens_when_empty) {
             None => Ok(()),
@@ -225,15 +226,15 @@ impl Loader<'_> {
                 place: place.to_owned(),
                 line: format!("{}:", row.name),
                 cause: format!(
-                    "the password is missing. One that begins with # stands in quotes; to have none, leave out \
-                     the line, or write {}: \"\"",
+                    "the password is missing. Quote a password that begins with #. For no \
+                     password, omit the line or write {}: \"\"",
                     row.name
                 ),
             }),
         }
     }
 
-    /// Remembers to say that nobody needs a password: an empty value is more often a mistake than a wish.
+    /// Warns that authentication is disabled, since an empty password is usually a mistake.
     fn warn_if_open(&mut self, words: &[String], place: &str) {
         if let [name, value] = words
             && value.is_empty()
@@ -283,7 +284,7 @@ impl Loader<'_> {
         }
         let Some(row) = find(name) else { return Err(fail(unknown(name))) };
         let first = self.seen.insert(row.name);
-        // Several words may come as one, in quotes: `--save "60 1"`.
+        // Several arguments may be quoted as one: `--save "60 1"`.
         let split = match values {
             [value] if row.kind == Kind::Words => one_text(row.kind, value),
             _ => Vec::new(),
@@ -293,7 +294,7 @@ impl Loader<'_> {
     }
 }
 
-/// Other sources than `redis.conf` may say `true` for `yes`.
+/// Sources other than `redis.conf` accept `true` and `false` for `yes` and `no`.
 pub(crate) fn yes_or_no(kind: Kind, value: &str) -> &str {
     let is_asked = match kind {
         Kind::Bool => true,
@@ -307,21 +308,21 @@ pub(crate) fn yes_or_no(kind: Kind, value: &str) -> &str {
     }
 }
 
-/// Whether it configures one of the modules that come with Redis. They are no settings, and like `loadmodule` no
-/// reason not to start.
+/// Whether the option belongs to a module bundled with Redis. Like `loadmodule`, such options do
+/// not prevent startup.
 fn is_of_a_module(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["search-", "ts-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// What text that was copied from a page has between words, and nobody sees.
+/// Detects invisible non-ASCII whitespace, common in text copied from web pages.
 pub(crate) fn has_odd_blank(text: &str) -> bool {
     text.contains(|c: char| {
         !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
     })
 }
 
-pub(crate) const ODD_BLANK: &str = "there is a no-break space in it, where a plain one has to be";
+pub(crate) const ODD_BLANK: &str = "it contains a no-break space instead of a regular space";
 
 /// The name and separator in a word such as `requirepass=PASSWORD`.
 fn secret_prefix(word: &str) -> Option<&str> {
@@ -342,7 +343,7 @@ fn unknown(name: &str) -> String {
     format!("Bad directive or wrong number of arguments: there is no option '{name}'{hint}")
 }
 
-/// The setting that is wrong in the light of others, as a line.
+/// Formats the conflicting setting as a config line.
 fn offending_line(config: &Config, name: &str) -> String {
     if let Some(words) = config.settings().sentinel.misplaced().filter(|_| name == "sentinel") {
         let words = [&[name.to_owned()][..], words].concat();
@@ -352,18 +353,18 @@ fn offending_line(config: &Config, name: &str) -> String {
     without_secrets(&format!("{name} {value}"), &[name.to_owned(), value])
 }
 
-/// The words of a line whose quotes do not close, as far as they matter for [`without_secrets`].
+/// Splits a line with unbalanced quotes well enough for [`without_secrets`].
 fn rough_words(line: &str) -> Vec<String> {
     line.split_ascii_whitespace().map(|word| word.replace(['"', '\''], "")).collect()
 }
 
-/// The line without passwords: errors end up in logs. `words` are those of the line.
+/// Redacts passwords in a line, since errors are logged. `words` are the line's arguments.
 fn without_secrets(line: &str, words: &[String]) -> String {
     let Some((name, values)) = words.split_first() else { return line.to_owned() };
     if let Some(prefix) = secret_prefix(name) {
         return format!("{prefix}(hidden)");
     }
-    // A password stays one where the name of its setting is misspelled.
+    // Also redact if the setting's name is misspelled.
     let row = find(name).or_else(|| nearest(name).and_then(find));
     let shown = match row.filter(|row| row.secret).map(|row| row.name) {
         None => return line.to_owned(),
@@ -472,7 +473,7 @@ mod tests {
             &["save 1 1"],
         )
         .unwrap();
-        // What the command line says of this comes on top, as in Redis.
+        // Command-line values are appended, as in Redis.
         assert_eq!(config.get(&["save"])[0].1, "900 1 300 10 1 1");
         assert_eq!(config.settings().user.0.len(), 2);
         let config = check(&[("a.conf", "save 900 1")], &[("SLOTWARD_SAVE", "1 1")], &[]).unwrap();
@@ -581,7 +582,7 @@ mod tests {
         let error = load("a.conf", b"\xff\xfep\0o\0r\0t\0 \x007\0").unwrap_err();
         assert!(error.contains("UTF-16") && error.contains("a.conf"), "{error}");
         let error = load("a.conf", b"dir gr\xf6\xdfe\n").unwrap_err();
-        assert!(error.contains("line 1") && error.contains("no UTF-8"), "{error}");
+        assert!(error.contains("line 1") && error.contains("not valid UTF-8"), "{error}");
     }
 
     #[test]

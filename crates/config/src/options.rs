@@ -1,4 +1,4 @@
-//! Settings whose value is a list of checked words: percentiles, ways to stop.
+//! Validated setting types, such as percentiles and shutdown options.
 
 use crate::Kind;
 use crate::field::{BadValue, Field, single};
@@ -30,14 +30,14 @@ impl Field for Percentiles {
     }
 }
 
-/// How a signal ends the server.
+/// Shutdown behavior on a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShutdownOptions {
-    /// Whether data are saved; without a word, if there are save points.
+    /// Whether to save. `None` saves if save points are configured.
     pub save: Option<bool>,
-    /// Nobody is waited for.
+    /// Do not wait for replicas.
     pub now: bool,
-    /// It ends even if data cannot be saved.
+    /// Exit even if saving fails.
     pub force: bool,
 }
 
@@ -48,7 +48,7 @@ impl Field for ShutdownOptions {
         if words.is_empty() {
             return Err(bad());
         }
-        // A value may come as one text.
+        // The options may arrive as a single string.
         for word in words.iter().flat_map(|word| word.split(' ')) {
             match word.to_ascii_lowercase().as_str() {
                 "default" => {}
@@ -83,7 +83,7 @@ impl Field for ShutdownOptions {
     }
 }
 
-/// A share between 0 and 1, neither of them included.
+/// A number strictly between 0 and 1.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Share(pub f64);
 
@@ -100,7 +100,7 @@ impl Field for Share {
     }
 }
 
-/// How large the chunks of a time series are.
+/// The chunk size of a time series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ChunkBytes(pub u32);
 
@@ -118,7 +118,7 @@ impl Field for ChunkBytes {
     }
 }
 
-/// How far two numbers may be from each other.
+/// A non-negative maximum difference between two values.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Width(pub f64);
 
@@ -126,7 +126,8 @@ impl Field for Width {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         let width =
             single(words)?.parse().ok().filter(|width: &f64| width.is_finite() && *width >= 0.0);
-        *self = Width(width.ok_or_else(|| BadValue::other("argument must be a number from 0"))?);
+        *self =
+            Width(width.ok_or_else(|| BadValue::other("argument must be a non-negative number"))?);
         Ok(())
     }
 
@@ -139,7 +140,7 @@ impl Field for Width {
 mod tests {
     use super::*;
 
-    /// What a field prints after it was given these words, or why it refuses them.
+    /// Parses `line` and returns the rendered value or the error.
     fn set<F: Field + Default>(line: &str) -> Result<String, String> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let mut field = F::default();

@@ -1,4 +1,4 @@
-//! `CONFIG REWRITE`: the file again, with the settings in force.
+//! `CONFIG REWRITE`: updates the config file to the settings in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::table::SETTINGS;
 use crate::text::bytes_of;
 use crate::values::Lines;
 
-/// Stands above what the file did not name.
+/// Precedes the lines appended by a rewrite.
 const SIGNATURE: &str = "# Written by CONFIG REWRITE";
 
 /// Whether a server has added lines to this file, and it holds a password or a hash.
@@ -19,22 +19,22 @@ pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
     text.contains(SIGNATURE) && load_again(text, config, false).settings().has_secrets()
 }
 
-/// The text of a `redis.conf` file with the values in force: comments and order stay, a setting
-/// keeps its first line, what is not at its default and has no line is added at the end. What an included file says
-/// stays there; what is in force against it is said at the end. Of the bytes of the file [`text_of`](crate::text_of)
-/// makes the text, so that comments in any encoding stay what they are.
+/// Rewrites `redis.conf` text with the values in effect. Comments and order are preserved, each
+/// setting stays on its first line, and missing non-default settings are appended. Included files
+/// are left unchanged; overrides of their values are appended. `text` must come from
+/// [`text_of`](crate::text_of), so that comments in any encoding survive.
 pub fn rewrite(text: &str, config: &Config) -> String {
     let defaults = Config::new();
     let differs = |row: &Setting| row.value(config.settings()) != row.value(defaults.settings());
     write_again(text, config, |_| true, differs)
 }
 
-/// The same with a line for every setting.
+/// Like `rewrite`, but writes every setting.
 pub fn rewrite_all(text: &str, config: &Config) -> String {
     write_again(text, config, |_| true, |_| true)
 }
 
-/// The same for these settings alone; the lines of others stay.
+/// Like `rewrite`, but updates only the named settings.
 pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
     let defaults = Config::new();
     let is_meant = |row: &Setting| names.contains(&row.name);
@@ -42,9 +42,9 @@ pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
     write_again(text, config, is_meant, |row| is_meant(row) && differs(row))
 }
 
-/// A sentinel's file without the lines that Redis's sentinels would refuse: those of Slotward's own settings.
+/// Removes Slotward-specific lines, which Redis Sentinel would reject, from a sentinel's file.
 pub fn for_redis(text: &str) -> String {
-    // They stand together at the end of the table.
+    // Slotward's own settings are contiguous at the end of the table.
     let own = SETTINGS.iter().skip_while(|row| row.name != "sentinels");
     let own: Vec<&str> = own.map(|row| row.name).filter(|name| *name != "sentinel").collect();
     let is_own = |line: &&str| {
@@ -56,13 +56,13 @@ pub fn for_redis(text: &str) -> String {
     text.lines().filter(|line| !is_own(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The users that files name which this one includes, each as the words of its line.
+/// Returns the `user` directives of the included files.
 pub fn included_users(text: &str, config: &Config) -> Lines {
     load_again(text, config, true).settings().user.clone()
 }
 
-/// The masters that an included file names and that are watched no longer, or with another quorum: no line of this file
-/// could say so. Where a master is by now, a sentinel keeps elsewhere.
+/// Returns the masters from included files that were removed or whose quorum changed, which this
+/// file cannot express. A master's current address is persisted elsewhere.
 pub fn included_masters_changed(text: &str, config: &Config) -> Vec<String> {
     let included = load_again(text, config, true);
     let in_force = |name: &str| config.settings().sentinel.monitor(name).map(|now| now.quorum);
@@ -77,7 +77,7 @@ fn write_again(
     is_meant: impl Fn(&Setting) -> bool,
     is_added: impl Fn(&Setting) -> bool,
 ) -> String {
-    // What the nodes of a cluster share is not this node's.
+    // Cluster-wide settings do not belong in the node's file.
     let config = &config.own();
     let included = Included::new(text, config);
     let mut written = BTreeSet::new();
@@ -132,13 +132,13 @@ fn write_again(
 enum Place {
     /// In its line, or at the end if it has none.
     Usual,
-    /// Nowhere: this file and those that it includes say together what is in force.
+    /// Left unchanged: this file and its includes already yield the value in effect.
     Stays,
-    /// At the end: an included file says something else.
+    /// At the end, to override an included file.
     Last,
 }
 
-/// What included files say, whose settings are not to stand in this one as well.
+/// The settings of included files, which must not be duplicated in this one.
 struct Included {
     config: Config,
     places: BTreeMap<&'static str, Place>,
@@ -161,7 +161,7 @@ impl Included {
         self.places.get(row.name).copied().unwrap_or(Place::Usual)
     }
 
-    /// The lines in force that no included file has.
+    /// Returns the lines in effect that are not in an included file.
     fn lines_beside(&self, row: &Setting, config: &Config) -> Vec<Vec<String>> {
         let mut there = lines_of(row, &self.config);
         let mut lines = lines_of(row, config);
@@ -170,7 +170,7 @@ impl Included {
                 there.remove(at);
                 false
             }
-            // A master has one such line. Where it is by now, a sentinel keeps elsewhere.
+            // A master has only one `monitor` line. Its current address is persisted elsewhere.
             None => !there.iter().any(|known| {
                 row.name == "sentinel"
                     && known[0].eq_ignore_ascii_case("monitor")
@@ -181,7 +181,7 @@ impl Included {
     }
 }
 
-/// Writes a setting so that it holds against what included files say.
+/// Appends a setting so that it overrides the included files.
 fn write_last(out: &mut String, row: &Setting, config: &Config) {
     sign(out);
     let before = out.clone();
@@ -190,7 +190,7 @@ fn write_last(out: &mut String, row: &Setting, config: &Config) {
         row.value(load_again(text, config, false).settings()) == row.value(config.settings())
     };
     if !holds(out) {
-        // Its lines add up: what the others say is taken back first.
+        // This setting accumulates across lines, so reset it first.
         *out = format!("{before}{} \"\"\n", row.name);
         write_setting(out, row, config);
     }
@@ -207,7 +207,7 @@ fn sign(out: &mut String) {
     }
 }
 
-/// The setting that a line sets, and what follows its name.
+/// Parses a line into its setting and arguments.
 fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
     let line = line.trim();
     if line.starts_with('#') {
@@ -220,7 +220,7 @@ fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
     Some((find(&words.remove(0))?, words))
 }
 
-/// Whether a line in force can stand where the file has this one.
+/// Whether `line` replaces the file's line `old`.
 fn is_about_the_same(row: &Setting, line: &[String], old: &[String]) -> bool {
     match row.name {
         "sentinel" => !old.is_empty() && same_subject(line, old),
@@ -244,7 +244,7 @@ fn write_setting(out: &mut String, row: &Setting, config: &Config) {
         Kind::Words if !value.is_empty() => value,
         _ => quote_word(&value),
     };
-    // `replicaof` has no form for "nothing".
+    // `replicaof` has no syntax for an empty value.
     if row.name != "replicaof" || value != "\"\"" {
         out.push_str(&format!("{} {value}\n", row.name));
     }

@@ -2,7 +2,7 @@
 
 use crate::Config;
 
-/// The two programs that run until they are stopped.
+/// The two long-running roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// A data node.
@@ -20,7 +20,7 @@ impl Role {
         }
     }
 
-    /// The settings that it starts from.
+    /// Its default settings.
     pub fn defaults(self) -> Config {
         match self {
             Role::Server => Config::new(),

@@ -1,16 +1,16 @@
-//! What a row of the settings table says.
+//! The entry type of the settings table.
 
 use crate::Settings;
 use crate::field::BadValue;
 
-/// The form of a setting's value.
+/// The type of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// `yes` or `no`.
     Bool,
-    /// A number from the first to the second, both included.
+    /// An integer in this inclusive range.
     Int(i64, i64),
-    /// A number of which what lies beyond the first and the second counts as the nearer of them.
+    /// An integer that is clamped to this range.
     Clamped(i64, i64),
     /// File permissions in octal.
     Octal,
@@ -24,34 +24,34 @@ pub enum Kind {
     Text,
     /// A name of letters, digits, `-`, `_` and `.`.
     Name,
-    /// Several words.
+    /// A list of arguments.
     Words,
-    /// Several words, on any number of lines.
+    /// A repeatable directive.
     Lines,
 }
 
 impl Kind {
-    /// Whether a value given as one text (by `CONFIG SET`, the environment, YAML) is split at
-    /// spaces like a line of a file.
+    /// Whether a single-string value (from `CONFIG SET`, the environment or YAML) is split at
+    /// whitespace.
     pub(crate) const fn splits(self) -> bool {
         matches!(self, Kind::Words | Kind::Lines)
     }
 
-    /// The form, for the documentation page.
+    /// Describes the type for the reference page.
     pub fn describe(self) -> String {
         match self {
             Kind::Bool => "yes or no".to_owned(),
-            Kind::Int(low, i64::MAX) => format!("a number from {low}"),
-            Kind::Int(low, high) => format!("a number from {low} to {high}"),
-            Kind::Clamped(low, high) => format!("a number, brought between {low} and {high}"),
+            Kind::Int(low, i64::MAX) => format!("an integer, at least {low}"),
+            Kind::Int(low, high) => format!("an integer from {low} to {high}"),
+            Kind::Clamped(low, high) => format!("an integer, clamped between {low} and {high}"),
             Kind::Octal => "octal permissions".to_owned(),
             Kind::Memory(..) => "bytes (units b, k, kb, m, mb, g, gb)".to_owned(),
             Kind::MemoryOrPercent => "bytes, or a percentage".to_owned(),
             Kind::Choice(choices) => choices.join(", "),
             Kind::Text => "text".to_owned(),
             Kind::Name => "a name".to_owned(),
-            Kind::Words => "words".to_owned(),
-            Kind::Lines => "words, on any number of lines".to_owned(),
+            Kind::Words => "a list".to_owned(),
+            Kind::Lines => "a repeatable directive".to_owned(),
         }
     }
 }
@@ -61,43 +61,43 @@ impl Kind {
 pub enum Mutability {
     /// At any time, by `CONFIG SET`.
     Live,
-    /// Only at the start.
+    /// Only at startup.
     AtStart,
     /// By `CONFIG SET` only where `enable-protected-configs` permits it.
     Protected,
 }
 
-/// Whether a setting does something yet.
+/// Whether a setting has any effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// It does what its line says.
+    /// Works as documented.
     Active,
-    /// It is accepted and kept, so that existing files load, and has no effect here.
+    /// Accepted and stored for compatibility with existing files, but has no effect.
     Stored,
 }
 
-/// One setting. The row is the only place that knows it.
+/// The complete definition of one setting.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
     /// Its name.
     pub name: &'static str,
-    /// Older names that mean the same.
+    /// Alternative names.
     pub aliases: &'static [&'static str],
-    /// The form of its value.
+    /// The value's type.
     pub kind: Kind,
-    /// Its value when nothing sets it, as a line of a file would write it.
+    /// The default, in config file syntax.
     pub default: &'static str,
     /// When it may change.
     pub mutability: Mutability,
-    /// Whether it does something yet.
+    /// Whether it has any effect.
     pub effect: Effect,
     /// Whether its value must not appear in logs, listings or the console.
     pub secret: bool,
-    /// Whether `CONFIG GET` tells it only to those who ask for it by its whole name.
+    /// Whether `CONFIG GET` returns it only for an exact name, not for a pattern.
     pub hidden: bool,
-    /// Whether it tells a node apart from the others of its cluster.
+    /// Whether it is node-specific and cannot be set cluster-wide.
     pub own: bool,
-    /// Whether everybody is let in without a value.
+    /// Whether an empty value disables authentication.
     pub opens_when_empty: bool,
     /// One line of documentation.
     pub doc: &'static str,

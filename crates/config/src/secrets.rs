@@ -1,10 +1,10 @@
-//! Which settings are secret, and which of them nodes authenticate with.
+//! Secret settings and the credentials that nodes authenticate with.
 
 use crate::store::find;
 use crate::table::{SETTINGS, Settings};
 use crate::text::{WideText, without_mark};
 
-/// What listings show in place of a secret.
+/// Placeholder for a secret in listings.
 pub const REDACTED: &str = "(redacted)";
 
 /// Whether the value of the setting with this name or alias must not be shown.
@@ -12,7 +12,7 @@ pub fn is_secret(name: &str) -> bool {
     find(name).is_some_and(|row| row.secret)
 }
 
-/// The secret in a file that holds nothing else, without a byte-order mark and the blank lines around it.
+/// Extracts the secret from a file, stripping a byte order mark and surrounding blank lines.
 ///
 /// # Errors
 /// The file is in UTF-16 or UTF-32.

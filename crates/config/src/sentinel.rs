@@ -1,4 +1,4 @@
-//! The lines of `sentinel.conf` that begin with `sentinel`: which masters are watched, and how.
+//! The `sentinel` directives of `sentinel.conf`.
 
 use std::collections::BTreeMap;
 
@@ -10,80 +10,81 @@ use crate::store::distance;
 use crate::text::bytes_of;
 use crate::values::SentinelAddress;
 
-/// A master that the sentinels watch, as `sentinel monitor` and its relatives tell.
+/// A monitored master, configured by `sentinel monitor` and related directives.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Monitor {
-    /// Its name, by which clients ask for it.
+    /// The name that clients query.
     pub name: String,
-    /// Where it is first looked for: a host…
+    /// The master's initial host.
     pub host: String,
-    /// …and a port.
+    /// The master's initial port.
     pub port: u16,
-    /// How many sentinels at least form a group, or must hold the master down.
+    /// Minimum number of sentinels to form a group, or to agree that the master is down.
     pub quorum: u32,
-    /// Who the sentinels are to it; empty is the default user.
+    /// The user to authenticate as; empty means the default user.
     pub user: Vec<u8>,
-    /// The password given to it; empty gives none.
+    /// The password to authenticate with; empty means none.
     pub password: Vec<u8>,
     /// Milliseconds of silence after which it counts as down.
     pub down_after_ms: Option<u64>,
     /// Milliseconds that a step of a failover may take.
     pub failover_timeout_ms: Option<u64>,
-    /// How many replicas turn to a new master at the same time.
+    /// Number of replicas reconfigured to a new master concurrently.
     pub parallel_syncs: Option<u32>,
-    /// Milliseconds that a restarted master may load; none is any time.
+    /// Milliseconds that a restarted master may spend loading; `None` means no limit.
     pub reboot_down_after_ms: Option<u64>,
-    /// The program that is told of events.
+    /// The script to run on events.
     pub notification_script: String,
-    /// The program that is told of a new master.
+    /// The script to run when the master changes.
     pub reconfig_script: String,
-    /// What the servers call commands: names in capitals, and theirs.
+    /// Maps uppercase command names to their names on the servers.
     pub renamed: BTreeMap<String, String>,
-    /// Whether the group's servers are taken over by the sentinels' log if they are Slotward nodes.
+    /// Whether to manage the group through the sentinels' Raft log if its servers are Slotward
+    /// nodes.
     pub adopt: bool,
-    /// The epoch in which the master became that, as Redis's sentinels have noted it.
+    /// The master's configuration epoch, as recorded by Redis Sentinel.
     pub config_epoch: u64,
-    /// The last epoch in which they voted.
+    /// The epoch of the last leader vote.
     pub leader_epoch: u64,
-    /// Where its replicas were.
+    /// Last known replica addresses.
     pub replicas: Vec<(String, u16)>,
-    /// The other sentinels, and where they were.
+    /// IDs and last known addresses of the other sentinels.
     pub sentinels: Vec<(NodeId, String, u16)>,
 }
 
-/// All such lines of a file.
+/// All `sentinel` directives of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SentinelLines {
     /// The masters, in the order of the file.
     pub monitors: Vec<Monitor>,
-    /// Sentinels that are known to be (or to have been) there.
+    /// Known sentinels, current or former.
     pub known: Vec<SentinelAddress>,
-    /// The host by which others reach this sentinel; empty finds out.
+    /// This sentinel's announced host; empty means autodetect.
     pub announce_ip: String,
-    /// The port by which others reach it; 0 is the one it listens on.
+    /// This sentinel's announced port; 0 means the listening port.
     pub announce_port: u16,
-    /// Whether masters are announced by the names they are watched under.
+    /// Whether masters are announced by their configured host names.
     pub announce_hostnames: bool,
     /// Accepted and shown, without effect: names are resolved whenever a connection is made.
     pub resolve_hostnames: bool,
-    /// Whether clients may change the programs that are called.
+    /// Whether clients may change the script paths.
     pub allow_scripts_reconfig: bool,
-    /// Who a sentinel is to the others; empty is the default user.
+    /// The user for authenticating to other sentinels; empty means the default user.
     pub user: Vec<u8>,
-    /// The password given to them; empty is the own one.
+    /// The password for other sentinels; empty means this sentinel's own.
     pub password: Vec<u8>,
-    /// The id that a sentinel of Redis had here.
+    /// The ID of the Redis Sentinel that wrote this file.
     pub id: Option<NodeId>,
-    /// The highest epoch that it knew.
+    /// That sentinel's current epoch.
     pub current_epoch: u64,
     lines: Vec<Vec<String>>,
-    /// Lines about masters that no line has named yet.
+    /// Directives that precede their master's `monitor` line.
     early: Vec<Vec<String>>,
 }
 
 type Take = fn(&mut SentinelLines, &[String]) -> Result<(), BadValue>;
 
-/// A kind of line: the word behind `sentinel`, how many words follow it, and what it does.
+/// A directive's keyword, argument count and handler.
 struct Row(&'static str, std::ops::RangeInclusive<usize>, Take);
 
 const ROWS: &[Row] = &[
@@ -117,7 +118,8 @@ const ROWS: &[Row] = &[
         lines.password = bytes_of(&words[0]);
         Ok(())
     }),
-    // What Redis's sentinels write into the file for themselves; ours keep it in `dir` and begin with this.
+    // State that Redis Sentinel persists in the file. Slotward starts from it, then persists its
+    // own in `dir`.
     Row("myid", 1..=1, |lines, words| {
         lines.id = Some(words[0].parse().map_err(|_| BadValue::other("Malformed Sentinel id"))?);
         Ok(())
@@ -128,7 +130,7 @@ const ROWS: &[Row] = &[
     }),
 ];
 
-/// Those about a master, whose name comes first.
+/// Per-master directives, whose first argument is the master's name.
 const ABOUT_MASTERS: &[Row] = &[
     Row("down-after-milliseconds", 2..=2, |lines, words| {
         lines.named(&words[0])?.down_after_ms = Some(positive(&words[1])?);
@@ -163,7 +165,7 @@ const ABOUT_MASTERS: &[Row] = &[
         Ok(())
     }),
     Row("master-reboot-down-after-period", 2..=2, reboot_down_after),
-    // As Valkey calls it.
+    // Valkey's name for it.
     Row("primary-reboot-down-after-period", 2..=2, reboot_down_after),
     Row("notification-script", 2..=2, |lines, words| {
         lines.named(&words[0])?.notification_script.clone_from(&words[1]);
@@ -218,7 +220,7 @@ fn monitor(lines: &mut SentinelLines, words: &[String]) -> Result<(), BadValue> 
     };
     let name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || !name.bytes().all(name_byte) {
-        return Err(BadValue::other("a master's name is made of letters, digits and .-_"));
+        return Err(BadValue::other("a master's name may contain only letters, digits and .-_"));
     }
     let (name, host) = (name.clone(), host.clone());
     let early = lines.early.extract_if(.., |words| words[1] == name).collect::<Vec<_>>();
@@ -256,7 +258,7 @@ fn find(rows: &'static [Row], kind: &str) -> Option<&'static Row> {
     rows.iter().find(|Row(name, ..)| name.eq_ignore_ascii_case(kind))
 }
 
-/// The first of the names that a kind of line has.
+/// Returns a directive's canonical name.
 fn canonical(kind: &str) -> String {
     match kind.to_ascii_lowercase().as_str() {
         "primary-reboot-down-after-period" => "master-reboot-down-after-period".to_owned(),
@@ -265,7 +267,7 @@ fn canonical(kind: &str) -> String {
     }
 }
 
-/// Whether two lines say something about the same, so that one can stand in the place of the other.
+/// Whether two lines configure the same item, so that one replaces the other.
 pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
     let kind = canonical(&one[0]);
     let words = match kind.as_str() {
@@ -278,12 +280,12 @@ pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
     kind == canonical(&other[0]) && one.get(1..words) == other.get(1..words)
 }
 
-/// How many of a line's words everybody may read: those before a password.
+/// Returns the number of arguments before any password.
 pub(crate) fn public_words(line: &[String]) -> usize {
     const BEFORE_PASSWORDS: &[(&str, usize)] = &[("auth-pass", 2), ("sentinel-pass", 1)];
     let kind = line.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
     let is_known = find(ROWS, &kind).or_else(|| find(ABOUT_MASTERS, &kind)).is_some();
-    // A misspelled line can hold one, too.
+    // A misspelled directive may also contain a password.
     let typos_max = if is_known { 0 } else { 3 };
     let is_it = |(name, _): &&(&str, usize)| {
         kind.len() < 64 && distance(kind.as_bytes(), name.as_bytes()) <= typos_max
@@ -292,7 +294,7 @@ pub(crate) fn public_words(line: &[String]) -> usize {
 }
 
 impl SentinelLines {
-    /// Whether there is none.
+    /// Whether there are no directives.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
@@ -302,10 +304,10 @@ impl SentinelLines {
         self.monitors.iter().find(|monitor| monitor.name == name)
     }
 
-    /// The same with this line, in the place of the one about the same thing if there is one.
+    /// Returns a copy with this line added, replacing any line for the same item.
     ///
     /// # Errors
-    /// When the line is wrong.
+    /// If the line is invalid.
     pub fn with(&self, line: &[&str]) -> Result<SentinelLines, BadValue> {
         let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         let mut lines = self.lines.clone();
@@ -316,7 +318,7 @@ impl SentinelLines {
         SentinelLines::of(lines)
     }
 
-    /// The same without any line about this master.
+    /// Returns a copy without this master's lines.
     pub fn without(&self, name: &str) -> SentinelLines {
         let is_about = |line: &Vec<String>| {
             let is_monitor = line[0].eq_ignore_ascii_case("monitor");
@@ -324,13 +326,13 @@ impl SentinelLines {
             about_a_master && line.get(1).is_some_and(|word| word == name)
         };
         let lines = self.lines.iter().filter(|line| !is_about(line)).cloned().collect();
-        SentinelLines::of(lines).expect("what was right stays right with less of it")
+        SentinelLines::of(lines).expect("removing a master keeps the lines valid")
     }
 
-    /// What these lines say, each without the word `sentinel`.
+    /// Parses lines without their leading `sentinel`.
     ///
     /// # Errors
-    /// When one is wrong.
+    /// If a line is invalid.
     pub fn of(lines: Vec<Vec<String>>) -> Result<SentinelLines, BadValue> {
         let mut read = SentinelLines::default();
         lines.iter().try_for_each(|line| read.take(line))?;
@@ -343,12 +345,12 @@ impl SentinelLines {
         &self.lines
     }
 
-    /// A line about a master that is not watched, if there is one.
+    /// Returns a line that refers to an unmonitored master, if any.
     pub(crate) fn misplaced(&self) -> Option<&[String]> {
         self.early.first().map(Vec::as_slice)
     }
 
-    /// Does as a line says, or keeps it until its master is named.
+    /// Applies a directive, or defers it until its master is declared.
     fn take(&mut self, words: &[String]) -> Result<(), BadValue> {
         let [kind, rest @ ..] = words else { return Err(BadValue::WrongCount) };
         let about_master = find(ABOUT_MASTERS, kind);
@@ -471,7 +473,7 @@ mod tests {
             (
                 "a name",
                 &["monitor a/b h 1 1"],
-                "a master's name is made of letters, digits and .-_",
+                "a master's name may contain only letters, digits and .-_",
             ),
             ("unknown", &["frobnicate 1"], "Unrecognized sentinel configuration statement."),
             ("too few words", &["monitor m h 1"], "wrong number of arguments"),

@@ -1,5 +1,5 @@
-//! Settings that all nodes of a cluster share. They lie above each node's own, which come back when a setting is
-//! shared no more.
+//! Cluster-wide settings. They override each node's local values, which apply again once a setting
+//! is unset.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use crate::file::{quote_word, words_of};
 use crate::row::{Mutability, Setting};
 use crate::store::{SetError, find, refused};
 
-/// Settings by their names. As text they are lines of a configuration file.
+/// Settings by name, serialized as config file lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SharedSettings(BTreeMap<String, String>);
 
 impl SharedSettings {
-    /// Reads lines. Of another version there may be some that this one does not know: they are kept.
+    /// Parses config lines. Unknown settings, possibly from another version, are preserved.
     pub fn parse(text: &str) -> SharedSettings {
         let pairs = text.lines().filter_map(|line| {
             let mut words = words_of(line.as_bytes()).ok()?.into_iter();
@@ -22,7 +22,7 @@ impl SharedSettings {
         SharedSettings(pairs.collect())
     }
 
-    /// The lines.
+    /// Serializes the settings.
     pub fn to_text(&self) -> String {
         self.iter().map(|(name, value)| format!("{name} {}\n", quote_word(value))).collect()
     }
@@ -32,20 +32,20 @@ impl SharedSettings {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Shares a setting. Whether nodes can have the value, they say themselves.
+    /// Sets a cluster-wide setting. Each node validates the value itself.
     ///
     /// # Errors
-    /// When there is no such setting, or none that could be the same everywhere.
+    /// If the setting is unknown or cannot be set cluster-wide.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), SetError> {
         let row = sharable(name)?;
         self.0.insert(row.name.to_owned(), value.to_owned());
         Ok(())
     }
 
-    /// Shares a setting no more.
+    /// Removes a cluster-wide setting.
     ///
     /// # Errors
-    /// When it was not shared.
+    /// If it is not set cluster-wide.
     pub fn unset(&mut self, name: &str) -> Result<(), SetError> {
         let known = find(name).map_or_else(|| name.to_ascii_lowercase(), |row| row.name.to_owned());
         match self.0.remove(&known) {
@@ -55,12 +55,12 @@ impl SharedSettings {
     }
 }
 
-/// The setting, if all nodes can have it alike while they run.
+/// Looks up a setting that can be changed cluster-wide at run time.
 pub(crate) fn sharable(name: &str) -> Result<&'static Setting, SetError> {
     let row = find(name).ok_or_else(|| SetError::Unknown(name.to_owned()))?;
     match row.mutability {
         Mutability::Live if !row.own => Ok(row),
-        Mutability::Live => Err(refused(name, BadValue::other("each node has its own"))),
+        Mutability::Live => Err(refused(name, BadValue::other("each node has its own value"))),
         _ => Err(refused(name, BadValue::other("it cannot change while nodes run"))),
     }
 }

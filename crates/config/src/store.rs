@@ -1,4 +1,4 @@
-//! The settings in force: reading them by pattern, changing them all or none.
+//! The settings in effect, with lookup by pattern and atomic updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,30 +17,30 @@ pub enum SetError {
     /// No setting has this name.
     #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
-    /// The setting is known, the change is not possible; nothing was changed.
+    /// The change was rejected; nothing was modified.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {cause}")]
     Refused {
         /// The setting, as the client named it.
         name: String,
-        /// Why.
+        /// The reason.
         cause: BadValue,
     },
 }
 
-/// The port of a sentinel that is told none.
+/// Default port of a sentinel.
 const SENTINEL_PORT: u16 = 26_379;
 
-/// The settings in force.
+/// The settings in effect.
 #[derive(Debug, Clone)]
 pub struct Config {
     settings: Arc<Settings>,
-    /// What something other than the defaults has set.
+    /// Explicitly configured settings.
     explicit: BTreeSet<&'static str>,
-    /// The own values of what the cluster's nodes share.
+    /// Local values of the settings that are overridden cluster-wide.
     below: BTreeMap<&'static str, String>,
-    /// What the start is to warn of.
+    /// Warnings to log at startup.
     warnings: Vec<String>,
-    /// What was read for each path or pattern that a file includes.
+    /// Cached contents of each included path or pattern.
     includes: Arc<BTreeMap<String, Files>>,
 }
 
@@ -71,19 +71,19 @@ impl Config {
         }
     }
 
-    /// Every setting at a sentinel's default: another port.
+    /// The defaults of a sentinel, which differ only in the port.
     pub fn for_sentinel() -> Config {
         let mut config = Config::new();
         Arc::make_mut(&mut config.settings).port = SENTINEL_PORT;
         config
     }
 
-    /// The typed settings, to be published to those who read them often.
+    /// The typed settings, shareable with frequent readers.
     pub fn settings(&self) -> &Arc<Settings> {
         &self.settings
     }
 
-    /// Whether something other than the defaults has set this.
+    /// Whether this setting was configured explicitly.
     pub fn is_explicit(&self, name: &str) -> bool {
         find(name).is_some_and(|row| self.explicit.contains(row.name))
     }
@@ -96,7 +96,7 @@ impl Config {
             .map(|row| row.name)
     }
 
-    /// What was taken over and is probably not meant so, a sentence each, for the log.
+    /// Warnings about accepted but probably unintended values, for the log.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -105,9 +105,8 @@ impl Config {
         self.warnings.push(warning);
     }
 
-    /// Names and values of the settings whose name or alias matches one of the patterns, each
-    /// once, as `CONFIG GET` lists them. Hidden ones are told only to those who name them. [`bytes_of`] a value is
-    /// what clients are told.
+    /// Returns each name or alias that matches a pattern, once, with its value, as `CONFIG GET`
+    /// does. Hidden settings need an exact name. Convert values with [`bytes_of`] before replying.
     ///
     /// [`bytes_of`]: crate::bytes_of
     pub fn get<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(&'static str, String)> {
@@ -126,13 +125,13 @@ impl Config {
             .collect()
     }
 
-    /// Changes all these settings, or none. The values are what [`text_of`] makes of a client's.
-    /// `protected_too` says that this client may change protected ones.
+    /// Applies all changes atomically. Values must come from [`text_of`]. `allow_protected` permits
+    /// changes to protected settings.
     ///
     /// [`text_of`]: crate::text_of
     ///
     /// # Errors
-    /// When one of the names or values is bad, or they do not fit each other.
+    /// If a name or value is invalid, or settings conflict.
     pub fn set(
         &mut self,
         pairs: &[(&str, &str)],
@@ -143,7 +142,7 @@ impl Config {
             let row = find(name).ok_or_else(|| SetError::Unknown((*name).to_owned()))?;
             let refuse = |why: &str| Err(refused(name, BadValue::other(why)));
             match row.mutability {
-                // Who sets everything to what he has read does no harm.
+                // Setting the current value is harmless, so clients can write back what they read.
                 Mutability::AtStart if row.value(&self.settings) == *value => {}
                 Mutability::AtStart => return refuse("can't set immutable config"),
                 Mutability::Protected if !protected_too => {
@@ -176,8 +175,8 @@ impl Config {
         Ok(changed)
     }
 
-    /// Puts settings that all nodes share above the node's own, in the place of those that were shared before.
-    /// Gives the settings that have changed, and what cannot be here.
+    /// Replaces the cluster-wide overrides. Returns the changed settings and the errors for values
+    /// that this node cannot apply.
     pub fn share(&mut self, shared: &SharedSettings) -> (Vec<&'static Setting>, Vec<SetError>) {
         let before = self.settings.clone();
         let mut settings = Settings::clone(&self.own().settings);
@@ -198,24 +197,25 @@ impl Config {
         (SETTINGS.iter().filter(has_changed).collect(), problems)
     }
 
-    /// Makes the node's own what it shared with others: it belongs to them no more.
+    /// Adopts the cluster-wide values as local ones when the node leaves the cluster.
     pub fn keep_shared(&mut self) {
         let names = std::mem::take(&mut self.below).into_keys();
         self.explicit.extend(names);
     }
 
-    /// The settings without those that the cluster's nodes share.
+    /// Returns the local settings, without cluster-wide overrides.
     pub fn own(&self) -> Config {
         let mut settings = Settings::clone(&self.settings);
         for (name, value) in &self.below {
             let row = find(name).expect("it was found before");
-            (row.update)(&mut settings, &one_text(row.kind, value), true).expect("it was in force");
+            (row.update)(&mut settings, &one_text(row.kind, value), true)
+                .expect("the value was valid before");
         }
         Config { settings: Arc::new(settings), below: BTreeMap::new(), ..self.clone() }
     }
 
-    /// Replaces a setting by what the process found out (the absolute path behind `dir`), without
-    /// the limits that a client has.
+    /// Sets a value determined by the process, such as the absolute `dir`, bypassing mutability
+    /// checks.
     ///
     /// # Errors
     /// When the value is bad.
@@ -227,28 +227,27 @@ impl Config {
         Ok(())
     }
 
-    /// Puts the users of the moment in the place of those that the settings began with, to be written to a
-    /// file.
+    /// Replaces the `user` directives with the current users, for a rewrite.
     pub fn set_users(&mut self, lines: Vec<Vec<String>>) {
         Arc::make_mut(&mut self.settings).user.0 = lines;
     }
 
-    /// Puts what a sentinel watches at the moment in the place of what it began with.
+    /// Replaces the `sentinel` directives with the current ones.
     pub fn set_sentinel(&mut self, lines: SentinelLines) {
         Arc::make_mut(&mut self.settings).sentinel = lines;
     }
 
-    /// Notes what a file includes, for whoever writes that file again.
+    /// Caches an include's contents for later rewrites.
     pub(crate) fn note_include(&mut self, path: &str, files: &Files) {
         Arc::make_mut(&mut self.includes).insert(path.to_owned(), files.clone());
     }
 
-    /// What a file that includes this path or pattern got at the start: nothing, if it was not included then.
+    /// Returns the files that this path or pattern included at startup, if any.
     pub(crate) fn included(&self, path: &str) -> Files {
         self.includes.get(path).cloned().unwrap_or_default()
     }
 
-    /// Takes over one directive of a source; the checks between settings come at its end.
+    /// Applies one directive. Cross-setting checks run after loading.
     pub(crate) fn apply(
         &mut self,
         row: &'static Setting,
@@ -261,7 +260,7 @@ impl Config {
     }
 }
 
-/// The settings with another value of one of them.
+/// Returns a validated copy with one setting changed.
 fn with(settings: &Settings, row: &Setting, name: &str, value: &str) -> Result<Settings, SetError> {
     let mut changed = Settings::clone(settings);
     (row.update)(&mut changed, &one_text(row.kind, value), true)
@@ -274,7 +273,7 @@ pub(crate) fn refused(name: &str, cause: BadValue) -> SetError {
     SetError::Refused { name: name.to_owned(), cause }
 }
 
-/// The words of a value that comes as one text.
+/// Converts a single-string value to arguments.
 pub(crate) fn one_text(kind: Kind, text: &str) -> Vec<String> {
     let words: Vec<String> = match kind.splits() {
         true => text.split_ascii_whitespace().map(str::to_owned).collect(),
@@ -283,7 +282,7 @@ pub(crate) fn one_text(kind: Kind, text: &str) -> Vec<String> {
     if words.is_empty() { vec![String::new()] } else { words }
 }
 
-/// The setting of this name or alias, in either case.
+/// Looks up a setting by name or alias, ignoring case.
 pub fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|row| {
         row.name.eq_ignore_ascii_case(name)
@@ -291,7 +290,7 @@ pub fn find(name: &str) -> Option<&'static Setting> {
     })
 }
 
-/// The known name that looks most like this one, if any does.
+/// Returns the most similar setting name, if one is close enough.
 pub fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if name.len() > 64 {
@@ -305,7 +304,7 @@ pub fn nearest(name: &str) -> Option<&'static str> {
         .map(|(_, known)| known)
 }
 
-/// Levenshtein's distance: insertions, deletions and replacements from one to the other.
+/// Levenshtein distance.
 pub(crate) fn distance(from: &[u8], to: &[u8]) -> usize {
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (i, a) in from.iter().enumerate() {
@@ -320,7 +319,7 @@ pub(crate) fn distance(from: &[u8], to: &[u8]) -> usize {
     row[to.len()]
 }
 
-/// What must hold between settings: the setting to name, what breaks otherwise, and the test.
+/// A cross-setting constraint: the setting to report, the error message and the predicate.
 type Check = (&'static str, &'static str, fn(&Settings) -> bool);
 
 const CHECKS: &[Check] = &[
@@ -377,12 +376,12 @@ fn is_plain_name(name: &str) -> bool {
 }
 
 impl Settings {
-    /// The port by which this process is known: that of TLS if there is no other.
+    /// The port that identifies this process: `port`, or `tls-port` if that is 0.
     pub fn own_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
-    /// The port of the cluster bus: here the one on which the nodes' sentinels speak. None above the last.
+    /// The cluster bus port, used by embedded sentinels. `None` if the default would exceed 65535.
     pub fn bus_port(&self) -> Option<u16> {
         match self.cluster_port {
             0 => self.own_port().checked_add(10_000),
@@ -390,7 +389,7 @@ impl Settings {
         }
     }
 
-    /// Tests what must hold between settings.
+    /// Checks the cross-setting constraints.
     pub(crate) fn check(&self) -> Result<(), (&'static str, String)> {
         match CHECKS.iter().find(|(_, _, holds)| !holds(self)) {
             Some((name, why, _)) => Err((name, (*why).to_owned())),

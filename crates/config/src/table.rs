@@ -18,8 +18,8 @@ const INT: i64 = i32::MAX as i64;
 const PORT: Kind = Int(0, 65_535);
 const YES_NO_LOCAL: Kind = Choice(&["no", "yes", "local"]);
 
-/// Makes, from rows `field: type = name, default => row`, the struct with a typed field per
-/// setting and the table by which text reaches these fields.
+/// Generates the typed struct and the table that parses and renders its fields, from rows of the
+/// form `field: type = name, default => row`.
 macro_rules! settings {
     ($( #[doc = $doc:literal] $field:ident: $type:ty = $name:literal, $default:literal => $row:expr; )*) => {
         /// The value of every setting, typed. Immutable once published: a change makes a new one.
@@ -29,7 +29,7 @@ macro_rules! settings {
         }
 
         impl Settings {
-            /// Before the rows' defaults are read into it.
+            /// Placeholder values, before the defaults are parsed.
             pub(crate) fn blank() -> Settings {
                 Settings { $( $field: <$type>::default(), )* }
             }
@@ -58,298 +58,298 @@ macro_rules! settings {
 }
 
 settings! {
-    // The network.
-    /// Addresses on which clients are served; `-` in front means: go on if it is not there.
+    // Networking.
+    /// Addresses to listen on. A leading `-` ignores an unavailable address.
     bind: Vec<String> = "bind", "* -::*" => row(Words).own();
-    /// Port on which clients are served; 0 serves none.
+    /// TCP port for clients; 0 disables it.
     port: u16 = "port", "6379" => row(PORT).own();
-    /// Connections that may wait to be accepted; 4096 at least, if the system allows that.
+    /// Listen backlog; raised to at least 4096 if the system allows it.
     tcp_backlog: u32 = "tcp-backlog", "511" => row(Int(0, INT)).at_start();
-    /// Path of a Unix socket on which clients are served too.
+    /// Path of an additional Unix socket for clients.
     unixsocket: String = "unixsocket", "" => row(Text).at_start();
     /// Permissions of the Unix socket.
     unixsocketperm: u32 = "unixsocketperm", "0" => row(Octal).at_start();
-    /// Group that owns the Unix socket, by name or number; empty is the process's own.
+    /// Group that owns the Unix socket, by name or ID; empty uses the process's group.
     unixsocketgroup: String = "unixsocketgroup", "" => row(Text).at_start();
-    /// Port for metrics and health over HTTP (docs/monitoring.md); 0 serves none.
+    /// HTTP port for metrics and health checks (docs/operate/monitoring.md); 0 disables it.
     http_port: u16 = "http-port", "0" => row(PORT).own();
-    /// Host names under which it is asked, beside addresses and names of private networks.
+    /// Allowed HTTP host names, in addition to IP addresses and private network names.
     http_hosts: Vec<String> = "http-hosts", "" => row(Words);
-    /// Whether `http-port` serves the console, beside metrics and health checks.
+    /// Serve the web console on `http-port`, in addition to metrics and health checks.
     http_console: bool = "http-console", "yes" => row(Bool);
-    /// Close a client's connection after this many idle seconds; 0 never does.
+    /// Idle timeout for clients, in seconds; 0 disables it.
     timeout: u64 = "timeout", "0" => row(Int(0, INT));
-    /// Seconds between TCP keepalive probes; 0 sends none.
+    /// Seconds between TCP keepalive probes; 0 disables them.
     tcp_keepalive: u32 = "tcp-keepalive", "300" => row(Int(0, INT));
-    /// Without a password and with the default `bind`, serve clients of this machine only.
+    /// Accept only local clients if there is no password and `bind` is at its default.
     protected_mode: bool = "protected-mode", "yes" => row(Bool);
-    /// Address from which our own connections start.
+    /// Source address for outgoing connections.
     bind_source_addr: String = "bind-source-addr", "" => row(Text).own();
-    /// Clients served at a time.
+    /// Maximum number of connected clients.
     maxclients: u32 = "maxclients", "10000" => row(Int(1, INT));
-    /// Connections that a worker begins or ends before it serves the others again.
+    /// Maximum connections that a worker opens or closes before serving other clients.
     max_new_connections_per_cycle: u32 = "max-new-connections-per-cycle", "10" => row(Int(1, 1000));
-    /// The same for TLS; here handshakes have a thread of their own.
+    /// Maximum new TLS connections per cycle; Slotward runs handshakes on a separate thread.
     max_new_tls_connections_per_cycle: u32 = "max-new-tls-connections-per-cycle", "1" =>
         row(Int(1, 1000)).stored();
-    /// Speak Multipath TCP with clients.
+    /// Use Multipath TCP for clients.
     mptcp: bool = "mptcp", "no" => row(Bool).at_start().stored();
-    /// Port for clients that come by RDMA; 0 serves none.
+    /// RDMA port for clients; 0 disables it.
     rdma_port: u16 = "rdma-port", "0" => row(PORT).stored();
-    /// Addresses on which they are served.
+    /// Addresses to listen on for RDMA.
     rdma_bind: String = "rdma-bind", "" => row(Text).stored();
-    /// Bytes of a buffer for RDMA.
+    /// Size of an RDMA receive buffer, in bytes.
     rdma_rx_size: u32 = "rdma-rx-size", "1048576" => row(Int(0, INT)).at_start().stored();
-    /// Interrupt that tells of RDMA's completions; -1 is any.
+    /// RDMA completion vector; -1 picks any.
     rdma_completion_vector: i32 = "rdma-completion-vector", "-1" => row(Int(-1, INT)).at_start().stored();
-    /// Longest string that a client may send.
+    /// Maximum size of a string in a request.
     proto_max_bulk_len: u64 = "proto-max-bulk-len", "512mb" => row(Memory(1 << 20, MAX));
-    /// Most bytes that may wait unparsed for one client.
+    /// Maximum size of a client's unparsed input.
     client_query_buffer_limit: u64 = "client-query-buffer-limit", "1gb" => row(Memory(1 << 20, MAX));
-    /// When a client that does not read its replies is disconnected, by class.
+    /// Output buffer limits per client class; a client that exceeds them is disconnected.
     client_output_buffer_limit: BufferLimits = "client-output-buffer-limit",
         "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60" => row(Words);
-    /// Memory that all clients' buffers may take together; 0 is no limit.
+    /// Memory limit for all client buffers combined; 0 is unlimited.
     maxmemory_clients: BytesOrPercent = "maxmemory-clients", "0" => row(MemoryOrPercent);
 
-    // TLS (docs/tls.md). A change reads the files anew.
-    /// Port on which clients are served over TLS; 0 serves none.
+    // TLS (docs/operate/tls.md). Any change reloads the files.
+    /// TLS port for clients; 0 disables it.
     tls_port: u16 = "tls-port", "0" => row(PORT).own();
-    /// Speak TLS with the master, and, as a sentinel, with watched servers.
+    /// Use TLS to the master and, on a sentinel, to monitored servers.
     tls_replication: bool = "tls-replication", "no" => row(Bool);
-    /// Speak TLS with the sentinels and the other nodes; as a sentinel, with all of them.
+    /// Use TLS for connections among nodes and sentinels.
     tls_cluster: bool = "tls-cluster", "no" => row(Bool).at_start();
-    /// Whether clients have to show a certificate.
+    /// Whether clients must present a certificate.
     tls_auth_clients: &'static str = "tls-auth-clients", "yes" => row(Choice(&["no", "yes", "optional"]));
     /// Log clients in as the ACL user whose name is in their certificate.
     tls_auth_clients_user: &'static str = "tls-auth-clients-user", "off" =>
         row(Choice(&["off", "CN"]));
-    /// Certificate of this node, with those between it and the authority (PEM).
+    /// This node's certificate chain (PEM).
     tls_cert_file: String = "tls-cert-file", "" => row(Text);
-    /// Its private key (PEM).
+    /// Private key for `tls-cert-file` (PEM).
     tls_key_file: String = "tls-key-file", "" => row(Text);
-    /// Password of that key.
+    /// Passphrase for `tls-key-file`.
     tls_key_file_pass: Vec<u8> = "tls-key-file-pass", "" => row(Text).secret();
-    /// Certificate shown to other servers, if it is not the same.
+    /// Certificate for outgoing connections, if different from `tls-cert-file`.
     tls_client_cert_file: String = "tls-client-cert-file", "" => row(Text);
-    /// Its private key.
+    /// Private key for `tls-client-cert-file`.
     tls_client_key_file: String = "tls-client-key-file", "" => row(Text);
-    /// Password of that key.
+    /// Passphrase for `tls-client-key-file`.
     tls_client_key_file_pass: Vec<u8> = "tls-client-key-file-pass", "" => row(Text).secret();
-    /// Certificates of the authorities that are trusted (PEM).
+    /// Trusted CA certificates (PEM).
     tls_ca_cert_file: String = "tls-ca-cert-file", "" => row(Text);
-    /// Folder with more of them.
+    /// Directory of additional trusted CA certificates.
     tls_ca_cert_dir: String = "tls-ca-cert-dir", "" => row(Text);
-    /// Versions spoken, of `TLSv1.2` and `TLSv1.3`; empty is both.
+    /// Enabled versions, out of `TLSv1.2` and `TLSv1.3`; empty enables both.
     tls_protocols: String = "tls-protocols", "" => row(Text);
-    /// Ciphers of TLS 1.2, as OpenSSL writes them; empty is all that are sound.
+    /// TLS 1.2 ciphers in OpenSSL notation; empty enables all secure ones.
     tls_ciphers: String = "tls-ciphers", "" => row(Text);
-    /// Ciphers of TLS 1.3; empty is all.
+    /// TLS 1.3 cipher suites; empty enables all.
     tls_ciphersuites: String = "tls-ciphersuites", "" => row(Text);
-    /// Choose the cipher by our order and not by the client's.
+    /// Prefer the server's cipher order over the client's.
     tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", "no" => row(Bool);
-    /// Let clients take up earlier sessions.
+    /// Allow TLS session resumption.
     tls_session_caching: bool = "tls-session-caching", "yes" => row(Bool);
-    /// Sessions kept for that; 0 is no limit.
+    /// Maximum number of cached TLS sessions; 0 is unlimited.
     tls_session_cache_size: u32 = "tls-session-cache-size", "20480" => row(Int(0, INT));
-    /// Seconds for which they are kept.
+    /// Lifetime of a cached TLS session, in seconds.
     tls_session_cache_timeout: u32 = "tls-session-cache-timeout", "300" => row(Int(0, INT));
-    /// Parameters of Diffie and Hellman; only their elliptic form is spoken, which needs none.
+    /// Diffie-Hellman parameters; Slotward uses only ECDHE, which needs none.
     tls_dh_params_file: String = "tls-dh-params-file", "" => row(Text).stored();
-    /// Seconds between two looks whether the files have changed; 0 looks only at a `CONFIG SET`.
+    /// Seconds between checks for changed TLS files; 0 reloads only on `CONFIG SET`.
     tls_auto_reload_interval: u64 = "tls-auto-reload-interval", "1" => row(Int(0, INT));
 
     // The process.
-    /// Worker threads; 0 is three for every four cores.
+    /// Number of worker threads; 0 uses three for every four cores.
     io_threads: u32 = "io-threads", "0" => row(Int(0, 128)).at_start();
-    /// Serve clients through `io_uring`, which saves system calls. `auto`: where the kernel allows it.
+    /// Use `io_uring` for clients, which saves system calls. `auto`: if the kernel allows it.
     io_uring: &'static str = "io-uring", "auto" => row(Choice(&["auto", "yes", "no"])).at_start();
-    /// Whether I/O threads read too; ours always do.
+    /// Whether I/O threads also read; in Slotward they always do.
     io_threads_do_reads: bool = "io-threads-do-reads", "yes" => row(Bool).at_start().stored();
-    /// Keep I/O threads at work when there is little to do.
+    /// Keep I/O threads active under low load.
     io_threads_always_active: bool = "io-threads-always-active", "no" => row(Bool).stored().hidden();
-    /// I/O threads from which on replies are sent without a copy.
+    /// Minimum number of I/O threads for zero-copy replies.
     min_io_threads_avoid_copy_reply: u32 = "min-io-threads-avoid-copy-reply", "7" =>
         row(Int(0, INT)).stored().hidden();
-    /// Bytes from which on a string is sent without a copy.
+    /// Minimum string size for zero-copy replies.
     min_string_size_avoid_copy_reply: u32 = "min-string-size-avoid-copy-reply", "16384" =>
         row(Int(0, INT)).stored().hidden();
-    /// The same where I/O threads write.
+    /// Minimum string size for zero-copy replies with I/O threads.
     min_string_size_avoid_copy_reply_threaded: u32 = "min-string-size-avoid-copy-reply-threaded",
         "65536" => row(Int(0, INT)).stored().hidden();
-    /// Commands read ahead, to fetch what they need into the caches.
+    /// Maximum number of commands in a memory prefetch batch.
     prefetch_batch_max_size: u32 = "prefetch-batch-max-size", "16" => row(Int(0, 128)).stored();
     /// Commands of one client that are parsed ahead.
     lookahead: u32 = "lookahead", "16" => row(Int(1, INT)).stored();
     /// Detach from the terminal.
     daemonize: bool = "daemonize", "no" => row(Bool).at_start();
-    /// File in which the process id is kept.
+    /// Path of the PID file.
     pidfile: String = "pidfile", "" => row(Text).at_start();
-    /// Who started this process and is to be told when it is ready: `auto` finds systemd.
+    /// Service manager to notify when ready; `auto` detects systemd.
     supervised: &'static str = "supervised", "no" =>
         row(Choice(&["no", "auto", "upstart", "systemd"])).at_start();
-    /// Least important messages that are logged.
+    /// Minimum log level.
     loglevel: &'static str = "loglevel", "notice" =>
         row(Choice(&["debug", "verbose", "notice", "warning", "nothing"]));
-    /// File to log to; empty is the standard output.
+    /// Path of the log file; empty logs to standard output.
     logfile: String = "logfile", "" => row(Text).at_start();
-    /// The form of a line of the log: for people, or for programs.
+    /// Log line format: human-readable or structured.
     log_format: &'static str = "log-format", "legacy" => row(Choice(&["legacy", "logfmt", "json"]));
-    /// The form of its time.
+    /// Format of log timestamps.
     log_timestamp_format: &'static str = "log-timestamp-format", "legacy" =>
         row(Choice(&["legacy", "iso8601", "milliseconds"])).stored();
-    /// Leave clients' data out of the log; ours names only keys that a load skips.
+    /// Omit user data from the log; Slotward logs only the keys skipped during loading.
     hide_user_data_from_log: bool = "hide-user-data-from-log", "no" => row(Bool).stored();
     /// Log to syslog.
     syslog_enabled: bool = "syslog-enabled", "no" => row(Bool).at_start().stored();
-    /// Name in syslog.
+    /// Syslog identity.
     syslog_ident: String = "syslog-ident", "redis" => row(Text).at_start().stored();
-    /// Facility in syslog.
+    /// Syslog facility.
     syslog_facility: &'static str = "syslog-facility", "local0" => row(Choice(&["user", "local0",
         "local1", "local2", "local3", "local4", "local5", "local6", "local7"])).at_start().stored();
-    /// Databases that `SELECT` can choose from.
+    /// Number of databases.
     databases: u32 = "databases", "16" => row(Int(1, 1024)).at_start();
-    /// The same in cluster mode.
+    /// Number of databases in cluster mode.
     cluster_databases: u32 = "cluster-databases", "1" => row(Int(1, 1024)).at_start();
-    /// Print a logo even where nobody looks.
+    /// Print the logo even if the output is not a terminal.
     always_show_logo: bool = "always-show-logo", "no" => row(Bool).at_start().stored();
-    /// Write the state into the process title.
+    /// Show the server's state in the process title.
     set_proc_title: bool = "set-proc-title", "yes" => row(Bool).at_start().stored();
-    /// The form of the process title.
+    /// Template for the process title.
     proc_title_template: String = "proc-title-template", "{title} {listen-addr} {server-mode}" =>
         row(Text).stored();
-    /// Locale by which strings are ordered.
+    /// Locale for string comparison.
     locale_collate: String = "locale-collate", "" => row(Text).stored();
-    /// Folder in which everything is kept.
+    /// Data directory.
     dir: String = "dir", "." => row(Text).protected();
-    /// How often per second background work runs.
+    /// Frequency of background tasks, per second.
     hz: u32 = "hz", "10" => row(Clamped(1, 500));
-    /// Do background work more often with many clients.
+    /// Scale `hz` with the number of clients.
     dynamic_hz: bool = "dynamic-hz", "yes" => row(Bool).stored();
-    /// Processors on which workers run, as `0-6:2,9`; empty is any.
+    /// CPU affinity of workers, such as `0-6:2,9`; empty allows any CPU.
     server_cpulist: CpuList = "server-cpulist", "" =>
         row(Text).alias(&["server_cpulist"]).at_start();
-    /// Processors on which slow work runs.
+    /// CPU affinity of background threads.
     bio_cpulist: CpuList = "bio-cpulist", "" =>
         row(Text).alias(&["bio_cpulist"]).at_start();
-    /// Processors on which a rewrite of the log runs.
+    /// CPU affinity of AOF rewrites.
     aof_rewrite_cpulist: CpuList = "aof-rewrite-cpulist", "" =>
         row(Text).alias(&["aof_rewrite_cpulist"]).at_start();
-    /// Processors on which a background save runs.
+    /// CPU affinity of background saves.
     bgsave_cpulist: CpuList = "bgsave-cpulist", "" =>
         row(Text).alias(&["bgsave_cpulist"]).at_start();
-    /// Tell the kernel whom to kill first when memory runs out.
+    /// Adjust the process's score for the kernel's OOM killer.
     oom_score_adj: &'static str = "oom-score-adj", "no" =>
         row(Choice(&["no", "yes", "relative", "absolute"]));
-    /// The scores for that: master, replica, child.
+    /// OOM score adjustments for a master, a replica and a child process.
     oom_score_adj_values: OomScores = "oom-score-adj-values", "0 200 800" => row(Words);
-    /// Switch transparent huge pages off for this process.
+    /// Disable transparent huge pages for this process.
     disable_thp: bool = "disable-thp", "yes" => row(Bool).at_start().stored();
-    /// Warnings of the start that are not printed.
+    /// Startup warnings to suppress.
     ignore_warnings: String = "ignore-warnings", "" => row(Text).stored();
     /// Log the state of the process when it crashes.
     crash_log_enabled: bool = "crash-log-enabled", "yes" => row(Bool).stored();
     /// Check the memory after a crash.
     crash_memcheck_enabled: bool = "crash-memcheck-enabled", "yes" => row(Bool).stored();
-    /// End with a panic rather than an abort on failed assertions.
+    /// Exit instead of aborting on a failed assertion.
     use_exit_on_panic: bool = "use-exit-on-panic", "no" => row(Bool).stored().hidden();
-    /// Text that a report of a crash is to contain.
+    /// Text to include in crash reports.
     debug_context: String = "debug-context", "" => row(Text).stored().hidden();
-    /// Check the server's own assumptions at some cost; ours always are.
+    /// Enable costly assertions; Slotward's assertions are always on.
     enable_debug_assert: bool = "enable-debug-assert", "no" => row(Bool).at_start().stored().hidden();
-    /// Milliseconds after which a stuck loop is logged.
+    /// Milliseconds after which a stalled event loop is logged.
     watchdog_period: u64 = "watchdog-period", "0" => row(Int(0, INT)).stored().hidden();
-    /// Seconds to wait for lagging replicas before a stop.
+    /// Seconds to wait for lagging replicas on shutdown.
     shutdown_timeout: u64 = "shutdown-timeout", "10" => row(Int(0, INT));
-    /// How SIGINT stops the server: `default`, or `save`, `nosave`, `now`, `force`.
+    /// Shutdown options for SIGINT: `default`, or `save`, `nosave`, `now`, `force`.
     shutdown_on_sigint: ShutdownOptions = "shutdown-on-sigint", "default" => row(Words);
-    /// How SIGTERM stops the server: `default`, or `save`, `nosave`, `now`, `force`.
+    /// Shutdown options for SIGTERM: `default`, or `save`, `nosave`, `now`, `force`.
     shutdown_on_sigterm: ShutdownOptions = "shutdown-on-sigterm", "default" => row(Words);
-    /// Mark that the packets of clients' connections carry for the system's filters; 0 is none.
+    /// Socket mark on client connections, for packet filters; 0 disables it.
     socket_mark_id: u64 = "socket-mark-id", "0" => row(Int(0, u32::MAX as i64)).at_start();
-    /// Say that we are Redis where Valkey would give its own name.
+    /// Identify as Redis where Valkey would use its own name.
     extended_redis_compatibility: bool = "extended-redis-compatibility", "no" => row(Bool).stored();
-    /// Share of commands that are checked for a cluster, in percent.
+    /// Percentage of commands sampled for cluster compatibility.
     cluster_compatibility_sample_ratio: u32 = "cluster-compatibility-sample-ratio", "0" =>
         row(Int(0, 100)).stored();
-    /// What the hashes of keys begin with; ours are drawn anew by every process.
+    /// Seed for key hashing; Slotward picks a random one per process.
     hash_seed: String = "hash-seed", "" => row(Text).at_start().stored();
 
-    // Who may do what.
-    /// Password that clients give with AUTH.
+    // Access control.
+    /// Password that clients must send with `AUTH`.
     requirepass: Vec<u8> = "requirepass", "" => row(Text).own().secret().opens_when_empty();
-    /// Seconds after which an idle connection that has not authenticated is closed; 0 is never.
+    /// Idle timeout for unauthenticated clients, in seconds; 0 disables it.
     auth_timeout: u64 = "auth-timeout", "10" => row(Int(0, INT));
-    /// Secret with which nodes and sentinels join; empty uses `masterauth` and `requirepass`.
+    /// Shared secret of nodes and sentinels; empty uses `masterauth` and `requirepass`.
     cluster_secret: Vec<u8> = "cluster-secret", "" => row(Text).secret();
     /// Whether nodes and sentinels must authenticate to each other; `auto`: once all of them can.
     cluster_auth: &'static str = "cluster-auth", "auto" => row(Choice(&["auto", "required", "optional"]));
-    /// A user and its rules, one per line.
+    /// An ACL user and its rules, one per line.
     user: Lines = "user", "" => row(Kind::Lines).at_start().secret();
-    /// File with users and their rules.
+    /// Path of the ACL file.
     aclfile: String = "aclfile", "" => row(Text).at_start();
-    /// Refusals remembered by ACL LOG.
+    /// Maximum number of `ACL LOG` entries.
     acllog_max_len: u64 = "acllog-max-len", "128" => row(Int(0, MAX));
-    /// What a new user may do with channels.
+    /// Default channel permissions of new users.
     acl_pubsub_default: &'static str = "acl-pubsub-default", "resetchannels" =>
         row(Choice(&["allchannels", "resetchannels"]));
-    /// Another name for a command, or none at all; one per line.
+    /// Rename or disable a command, one per line.
     rename_command: Lines = "rename-command", "" => row(Kind::Lines).at_start();
-    /// Who may change protected settings by CONFIG SET.
+    /// Allow `CONFIG SET` on protected settings; `local` allows only local clients.
     enable_protected_configs: &'static str = "enable-protected-configs", "no" =>
         row(YES_NO_LOCAL).at_start();
-    /// Who may use DEBUG.
+    /// Allow `DEBUG`; `local` allows only local clients.
     enable_debug_command: &'static str = "enable-debug-command", "no" => row(YES_NO_LOCAL).at_start();
-    /// Who may use MODULE.
+    /// Allow `MODULE`; `local` allows only local clients.
     enable_module_command: &'static str = "enable-module-command", "no" =>
         row(YES_NO_LOCAL).at_start().stored();
-    /// A module to load, one per line; modules of other servers do not run here.
+    /// A module to load, one per line; Slotward cannot run Redis or Valkey modules.
     loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start().stored();
 
     // Memory.
-    /// Memory that data may take; 0 is no limit.
+    /// Memory limit for data; 0 is unlimited.
     maxmemory: u64 = "maxmemory", "0" => row(Memory(0, MAX));
-    /// Which keys make room when memory is full.
+    /// Eviction policy once `maxmemory` is reached.
     maxmemory_policy: &'static str = "maxmemory-policy", "noeviction" => row(Choice(&["volatile-lru",
         "volatile-lfu", "volatile-lrm", "volatile-random", "volatile-ttl", "allkeys-lru",
         "allkeys-lfu", "allkeys-lrm", "allkeys-random", "noeviction"]));
-    /// Keys looked at to find one to evict.
+    /// Number of keys sampled per eviction.
     maxmemory_samples: u32 = "maxmemory-samples", "5" => row(Int(1, 64));
-    /// How hard eviction works.
+    /// Eviction effort; higher values evict faster at the cost of latency.
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity", "10" => row(Int(0, 100));
     /// Replicas ignore `maxmemory`.
     replica_ignore_maxmemory: bool = "replica-ignore-maxmemory", "yes" =>
         row(Bool).alias(&["slave-ignore-maxmemory"]);
-    /// How slowly the use counter of a key grows.
+    /// Logarithmic factor of the LFU counter; higher values make it grow more slowly.
     lfu_log_factor: u32 = "lfu-log-factor", "10" => row(Int(0, INT));
-    /// Minutes after which the use counter of a key shrinks.
+    /// Decay period of the LFU counter, in minutes.
     lfu_decay_time: u32 = "lfu-decay-time", "1" => row(Int(0, INT));
-    /// How hard the search for expired keys works.
+    /// Effort spent on removing expired keys in the background.
     active_expire_effort: u32 = "active-expire-effort", "1" => row(Int(1, 10));
-    /// Let expired keys be while a tool copies data in.
+    /// Suspend expiry while a tool imports data.
     import_mode: bool = "import-mode", "no" => row(Bool).stored();
     /// Whether scripts and transactions may expire keys that they do not name.
     lazyexpire_nested_arbitrary_keys: bool = "lazyexpire-nested-arbitrary-keys", "yes" =>
         row(Bool).stored().hidden();
-    /// Rehash in the background; our tables never rehash at once.
+    /// Rehash in the background; Slotward's tables always rehash incrementally.
     activerehashing: bool = "activerehashing", "yes" => row(Bool).stored();
     /// Defragment memory in the background.
     activedefrag: bool = "activedefrag", "no" => row(Bool).stored();
-    /// Least wasted bytes for defragmentation to begin.
+    /// Minimum fragmented bytes to start defragmentation.
     active_defrag_ignore_bytes: u64 = "active-defrag-ignore-bytes", "100mb" => row(Memory(1, MAX)).stored();
-    /// Least waste in percent for defragmentation to begin.
+    /// Minimum fragmentation percentage to start defragmentation.
     active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", "10" => row(Int(0, 1000)).stored();
-    /// Waste in percent at which defragmentation works hardest.
+    /// Fragmentation percentage at which defragmentation uses maximum effort.
     active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", "100" => row(Int(0, 1000)).stored();
-    /// Least share of a processor for defragmentation.
+    /// Minimum CPU percentage for defragmentation.
     active_defrag_cycle_min: u32 = "active-defrag-cycle-min", "1" => row(Int(1, 99)).stored();
-    /// Largest share of a processor for defragmentation.
+    /// Maximum CPU percentage for defragmentation.
     active_defrag_cycle_max: u32 = "active-defrag-cycle-max", "25" => row(Int(1, 99)).stored();
-    /// Elements defragmented at a time.
+    /// Maximum number of elements defragmented in one step.
     active_defrag_max_scan_fields: u64 = "active-defrag-max-scan-fields", "1000" => row(Int(1, INT)).stored();
-    /// Microseconds of defragmentation at a time.
+    /// Time slice for defragmentation, in microseconds.
     active_defrag_cycle_us: u32 = "active-defrag-cycle-us", "500" => row(Int(0, 100_000)).stored();
-    /// Let the allocator's own thread return memory.
+    /// Enable jemalloc's background thread, which returns memory to the OS.
     jemalloc_bg_thread: bool = "jemalloc-bg-thread", "yes" => row(Bool);
     /// Free evicted values in the background.
     lazyfree_lazy_eviction: bool = "lazyfree-lazy-eviction", "no" => row(Bool).stored();
@@ -365,127 +365,127 @@ settings! {
     replica_lazy_flush: bool = "replica-lazy-flush", "no" =>
         row(Bool).alias(&["slave-lazy-flush"]).stored();
 
-    // How values are encoded.
-    /// Fields up to which a hash stays compact.
+    // Value encodings.
+    /// Maximum number of fields in a compact hash.
     hash_max_listpack_entries: u64 = "hash-max-listpack-entries", "512" =>
         row(Int(0, MAX)).alias(&["hash-max-ziplist-entries"]);
-    /// Bytes per field or value up to which a hash stays compact.
+    /// Maximum field or value size in a compact hash.
     hash_max_listpack_value: u64 = "hash-max-listpack-value", "64" =>
         row(Memory(0, MAX)).alias(&["hash-max-ziplist-value"]);
-    /// Elements (or, below zero, a class of bytes) per node of a list.
+    /// Maximum elements per list node; a negative value selects a size class in bytes.
     list_max_listpack_size: i32 = "list-max-listpack-size", "-2" =>
         row(Int(-INT - 1, INT)).alias(&["list-max-ziplist-size"]);
     /// Nodes at either end of a list that are not compressed.
     list_compress_depth: u32 = "list-compress-depth", "0" => row(Int(0, INT)).stored();
-    /// Elements up to which a set of integers stays compact.
+    /// Maximum number of members in a compact integer set.
     set_max_intset_entries: u64 = "set-max-intset-entries", "512" => row(Int(0, MAX));
-    /// Elements up to which a set stays compact.
+    /// Maximum number of members in a compact set.
     set_max_listpack_entries: u64 = "set-max-listpack-entries", "128" => row(Int(0, MAX));
-    /// Bytes per element up to which a set stays compact.
+    /// Maximum member size in a compact set.
     set_max_listpack_value: u64 = "set-max-listpack-value", "64" => row(Memory(0, MAX));
-    /// Elements up to which a sorted set stays compact.
+    /// Maximum number of members in a compact sorted set.
     zset_max_listpack_entries: u64 = "zset-max-listpack-entries", "128" =>
         row(Int(0, MAX)).alias(&["zset-max-ziplist-entries"]);
-    /// Bytes per element up to which a sorted set stays compact.
+    /// Maximum member size in a compact sorted set.
     zset_max_listpack_value: u64 = "zset-max-listpack-value", "64" =>
         row(Memory(0, MAX)).alias(&["zset-max-ziplist-value"]);
-    /// Bytes up to which a HyperLogLog stays sparse.
+    /// Maximum size of a sparse HyperLogLog.
     hll_sparse_max_bytes: u64 = "hll-sparse-max-bytes", "3000" => row(Memory(0, MAX));
-    /// Bytes per block of a stream; 0 = no limit.
+    /// Maximum size of a stream block; 0 is unlimited.
     stream_node_max_bytes: u64 = "stream-node-max-bytes", "4096" => row(Memory(0, MAX));
-    /// Entries per block of a stream; 0 = no limit.
+    /// Maximum entries per stream block; 0 is unlimited.
     stream_node_max_entries: u64 = "stream-node-max-entries", "100" => row(Int(0, MAX));
-    /// Seconds for which a new stream keeps producers' names of entries; `XCFGSET` changes it.
+    /// Retention of a new stream's idempotent IDs, in seconds; `XCFGSET` changes it.
     stream_idmp_duration: u32 = "stream-idmp-duration", "100" => row(Int(1, 86_400)).stored();
-    /// Names that it keeps for each producer.
+    /// Maximum idempotent IDs per producer in a new stream.
     stream_idmp_maxsize: u32 = "stream-idmp-maxsize", "100" => row(Int(1, 10_000)).stored();
     /// Elements per slice of an array.
     array_slice_size: u32 = "array-slice-size", "4096" => row(Int(256, 65_536)).stored();
-    /// Elements from which a slice of an array is dense.
+    /// Element count at which an array slice becomes dense.
     array_sparse_kmax: u32 = "array-sparse-kmax", "10" => row(Int(0, 256)).stored();
-    /// Elements down to which it stays so.
+    /// Minimum element count for an array slice to stay dense.
     array_sparse_kmin: u32 = "array-sparse-kmin", "5" => row(Int(0, 256)).stored();
     /// Search vector sets on one thread.
     vset_force_single_threaded_execution: bool = "vset-force-single-threaded-execution", "no" =>
         row(Bool).stored();
 
-    // Sketches (docs/probabilistic.md), where a command does not say it.
-    /// Share of false alarms of a Bloom filter.
+    // Defaults for probabilistic types (docs/data/probabilistic.md).
+    /// Default false positive rate of a Bloom filter.
     bf_error_rate: Share = "bf-error-rate", "0.01" => row(Text);
-    /// Items for which a Bloom filter is made.
+    /// Default capacity of a Bloom filter.
     bf_initial_size: u64 = "bf-initial-size", "100" => row(Int(1, 1 << 30));
-    /// Factor by which a full Bloom filter grows; 0 = it does not.
+    /// Default expansion factor of a Bloom filter; 0 is non-scaling.
     bf_expansion_factor: u32 = "bf-expansion-factor", "2" => row(Int(0, 32_768));
-    /// Items for which a cuckoo filter is made.
+    /// Default capacity of a cuckoo filter.
     cf_initial_size: u64 = "cf-initial-size", "1024" => row(Int(4, 1 << 30));
-    /// Items in a bucket of a cuckoo filter.
+    /// Default number of items per cuckoo filter bucket.
     cf_bucket_size: u16 = "cf-bucket-size", "2" => row(Int(1, 255));
-    /// Items that may be moved to make room for a new one.
+    /// Default limit on relocations per cuckoo filter insert.
     cf_max_iterations: u16 = "cf-max-iterations", "20" => row(Int(1, 65_535));
-    /// How much larger each further layer of a cuckoo filter is; 0 = there is one only.
+    /// Default expansion factor of a cuckoo filter; 0 is non-scaling.
     cf_expansion_factor: u16 = "cf-expansion-factor", "1" => row(Int(0, 32_768));
-    /// Layers from which on a cuckoo filter takes no more items.
+    /// Number of layers at which a cuckoo filter rejects inserts.
     cf_max_expansions: u32 = "cf-max-expansions", "32" => row(Int(1, 65_536));
 
-    // Time series (docs/time-series.md), where a command does not say it.
-    /// Milliseconds for which a new series keeps samples; 0 = for ever.
+    // Defaults for time series (docs/data/time-series.md).
+    /// Default retention of a time series, in milliseconds; 0 keeps samples forever.
     ts_retention_policy: u64 = "ts-retention-policy", "0" => row(Int(0, MAX));
-    /// Bytes of its chunks: a multiple of 8 from 48 to 1048576.
+    /// Default chunk size of a time series, in bytes: a multiple of 8 from 48 to 1048576.
     ts_chunk_size_bytes: ChunkBytes = "ts-chunk-size-bytes", "4096" => row(Text);
-    /// What becomes of another sample with the same time.
+    /// Default policy for samples with a duplicate timestamp.
     ts_duplicate_policy: &'static str = "ts-duplicate-policy", "block" =>
         row(Choice(&["block", "first", "last", "min", "max", "sum"]));
-    /// Whether its chunks are compressed.
+    /// Default chunk encoding of a time series.
     ts_encoding: &'static str = "ts-encoding", "compressed" =>
         row(Choice(&["compressed", "uncompressed"]));
-    /// With the policy `last`: ignore a sample that is newer by so many milliseconds at most.
+    /// With the policy `last`, ignore a sample within this many milliseconds of the newest.
     ts_ignore_max_time_diff: u64 = "ts-ignore-max-time-diff", "0" => row(Int(0, MAX));
-    /// Only if its value differs by so much at most from the newest.
+    /// Maximum value difference for `ts-ignore-max-time-diff` to apply.
     ts_ignore_max_val_diff: Width = "ts-ignore-max-val-diff", "0" => row(Text);
-    /// Threads that read many series; here the workers do.
+    /// Threads for multi-series queries; Slotward uses its workers.
     ts_num_threads: u32 = "ts-num-threads", "3" => row(Int(1, 16)).stored();
 
-    // Search (docs/search.md), where a query does not say it.
-    /// Milliseconds that a query may take; 0 = no limit.
+    // Defaults for search (docs/data/search.md).
+    /// Query timeout in milliseconds; 0 disables it.
     search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
-    /// Whether a query that takes longer returns what it has found, or fails.
+    /// Whether a query that times out returns partial results or fails.
     search_on_timeout: &'static str = "search-on-timeout", "return" => row(Choice(&["return", "fail"]));
-    /// The dialect of queries.
+    /// Default query dialect.
     search_default_dialect: u64 = "search-default-dialect", "1" => row(Int(1, 4));
-    /// How documents are scored. Redis Stack 7.4 has `TFIDF`.
+    /// Default scoring function. Redis Stack 7.4 uses `TFIDF`.
     search_default_scorer: &'static str = "search-default-scorer", "BM25STD" => row(Choice(&[
         "BM25STD", "BM25STD.TANH", "BM25STD.NORM", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX",
         "DOCSCORE", "HAMMING",
     ]));
-    /// The most documents that `FT.SEARCH` returns or leaves out.
+    /// Maximum number of documents that `FT.SEARCH` returns or skips.
     search_max_search_results: usize = "search-max-search-results", "1000000" => row(Int(0, MAX));
-    /// The most rows that `FT.AGGREGATE` returns; from 2147483648 on there is no limit.
+    /// Maximum number of rows that `FT.AGGREGATE` returns; 2147483648 or more is unlimited.
     search_max_aggregate_results: usize = "search-max-aggregate-results", "2147483648" => row(Int(0, MAX));
-    /// The most words or tags that a pattern such as `re*` stands for.
+    /// Maximum number of terms or tags that a pattern such as `re*` expands to.
     search_max_prefix_expansions: usize = "search-max-prefix-expansions", "200" => row(Int(1, MAX));
-    /// Bytes that such a pattern has at least.
+    /// Minimum length of a prefix pattern, in bytes.
     search_min_prefix: usize = "search-min-prefix", "2" => row(Int(1, MAX));
 
-    // What is observed.
-    /// Microseconds from which a command is slow; below zero nothing is logged.
+    // Observability.
+    /// Slow log threshold in microseconds; a negative value disables the log.
     slowlog_log_slower_than: i64 = "slowlog-log-slower-than", "10000" =>
         row(Int(-1, MAX)).alias(&["commandlog-execution-slower-than"]);
-    /// Slow commands remembered.
+    /// Maximum number of slow log entries.
     slowlog_max_len: u64 = "slowlog-max-len", "128" =>
         row(Int(0, MAX)).alias(&["commandlog-slow-execution-max-len"]);
-    /// Arguments of a command that such a log keeps.
+    /// Maximum number of arguments in a slow log or command log entry.
     slowlog_entry_max_argc: usize = "slowlog-entry-max-argc", "32" => row(Int(2, INT));
-    /// Bytes of each that it keeps.
+    /// Maximum bytes per argument in a slow log or command log entry.
     slowlog_entry_max_string_len: usize = "slowlog-entry-max-string-len", "128" => row(Int(1, INT));
-    /// Bytes from which a command is logged as a large request; below zero none is.
+    /// Threshold of the large request log, in bytes; a negative value disables it.
     commandlog_request_larger_than: i64 = "commandlog-request-larger-than", "1048576" => row(Int(-1, MAX));
-    /// Large requests remembered.
+    /// Maximum number of large request log entries.
     commandlog_large_request_max_len: u64 = "commandlog-large-request-max-len", "128" => row(Int(0, MAX));
-    /// Bytes from which a reply is logged as large; below zero none is.
+    /// Threshold of the large reply log, in bytes; a negative value disables it.
     commandlog_reply_larger_than: i64 = "commandlog-reply-larger-than", "1048576" => row(Int(-1, MAX));
-    /// Large replies remembered.
+    /// Maximum number of large reply log entries.
     commandlog_large_reply_max_len: u64 = "commandlog-large-reply-max-len", "128" => row(Int(0, MAX));
-    /// Milliseconds from which a latency event is remembered; 0 remembers none.
+    /// Latency monitor threshold in milliseconds; 0 disables the monitor.
     latency_monitor_threshold: u64 = "latency-monitor-threshold", "0" => row(Int(0, MAX));
     /// Keep a latency histogram per command.
     latency_tracking: bool = "latency-tracking", "yes" => row(Bool);
@@ -494,36 +494,36 @@ settings! {
         "50 99 99.9" => row(Words);
     /// Keep a histogram of the sizes of keys.
     key_memory_histograms: bool = "key-memory-histograms", "no" => row(Bool).stored();
-    /// Which keyspace events are published.
+    /// Classes of keyspace events to publish.
     notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", "" => row(Text);
-    /// Keys remembered for client-side caching.
+    /// Maximum number of keys tracked for client-side caching.
     tracking_table_max_keys: u64 = "tracking-table-max-keys", "1000000" => row(Int(0, MAX));
-    /// Milliseconds after which a blocked worker makes the node unhealthy; 0 never does.
+    /// Milliseconds after which a blocked worker makes the node unhealthy; 0 disables this.
     worker_timeout_ms: u64 = "worker-timeout-ms", "10000" => row(Int(0, MAX));
-    /// Milliseconds after which those whom a script holds up are told so; 0 never does.
+    /// Milliseconds after which clients blocked by a script get `BUSY`; 0 disables this.
     busy_reply_threshold: u64 = "busy-reply-threshold", "5000" =>
         row(Int(0, MAX)).alias(&["lua-time-limit"]);
-    /// Who is told so: whom the script holds up, or all. `auto`: all, once that time has been set.
+    /// Send `BUSY` to blocked clients or to all. `auto`: all if `busy-reply-threshold` is set.
     busy_reply_scope: &'static str = "busy-reply-scope", "auto" =>
         row(Choice(&["auto", "held-up", "all"]));
-    /// Give scripts functions that are not safe; here they never have them.
+    /// Expose unsafe Lua functions to scripts; Slotward never does.
     lua_enable_insecure_api: bool = "lua-enable-insecure-api", "no" =>
         row(Bool).alias(&["lua-enable-deprecated-api"]).stored().hidden();
-    /// Memory that the scripts of one interpreter may take; 0 is no limit.
+    /// Memory limit per script interpreter; 0 is unlimited.
     script_memory_limit: u64 = "script-memory-limit", "512mb" => row(Memory(0, MAX));
 
-    // What is kept on disk.
-    /// Write a snapshot after so many seconds and changes; empty never does.
+    // Persistence.
+    /// Snapshot save points, as pairs of seconds and changes; empty disables them.
     save: Vec<SavePoint> = "save", "3600 1 300 100 60 10000" => row(Words);
     /// File name of the snapshot.
     dbfilename: String = "dbfilename", "dump.rdb" => row(Text).protected();
     /// Compress strings in a snapshot.
     rdbcompression: bool = "rdbcompression", "yes" => row(Bool);
-    /// Whose form hashes with fields that end have in a snapshot.
+    /// RDB format for hashes with field TTLs.
     rdb_dialect: &'static str = "rdb-dialect", "redis" => row(Choice(&["redis", "valkey"]));
-    /// Data that only modules can read: `refuse` the data set, or `skip` them and keep its file.
+    /// Unsupported module data: `refuse` to load, or `skip` it and keep the original file.
     module_data: &'static str = "module-data", "refuse" => row(Choice(&["refuse", "skip"]));
-    /// Whether snapshots of versions that are not known yet are loaded.
+    /// Whether to load snapshots with an unknown RDB version.
     rdb_version_check: &'static str = "rdb-version-check", "strict" =>
         row(Choice(&["strict", "relaxed"])).stored();
     /// End a snapshot with a checksum.
@@ -534,62 +534,62 @@ settings! {
     rdb_key_save_delay: i64 = "rdb-key-save-delay", "0" => row(Int(i32::MIN as i64, INT)).hidden();
     /// Microseconds to pause after each key loaded (for tests).
     key_load_delay: i64 = "key-load-delay", "0" => row(Int(i32::MIN as i64, INT)).hidden();
-    /// Flush a snapshot to disk as it is written.
+    /// Fsync a snapshot incrementally while writing it.
     rdb_save_incremental_fsync: bool = "rdb-save-incremental-fsync", "yes" => row(Bool).stored();
-    /// Check what RESTORE and a replica receive.
+    /// Validate payloads from `RESTORE` and replication.
     sanitize_dump_payload: &'static str = "sanitize-dump-payload", "no" =>
         row(Choice(&["no", "yes", "clients"])).stored();
     /// Refuse writes after a failed snapshot.
     stop_writes_on_bgsave_error: bool = "stop-writes-on-bgsave-error", "yes" => row(Bool);
-    /// Bytes loaded between two looks at the clients.
+    /// Bytes to load between checks for client requests.
     loading_process_events_interval_bytes: u64 = "loading-process-events-interval-bytes", "2mb" =>
         row(Memory(1024, INT)).stored().hidden();
-    /// Log every write to disk.
+    /// Log every write to the append-only file (AOF).
     appendonly: bool = "appendonly", "no" => row(Bool);
-    /// First part of the name of the log's files.
+    /// File name prefix of the AOF.
     appendfilename: String = "appendfilename", "appendonly.aof" => row(Text).at_start();
-    /// Folder of the log's files.
+    /// Directory of the AOF files.
     appenddirname: String = "appenddirname", "appendonlydir" => row(Text).at_start();
-    /// When the log is flushed to disk.
+    /// Fsync policy of the AOF.
     appendfsync: &'static str = "appendfsync", "everysec" =>
         row(Choice(&["everysec", "always", "no"]));
-    /// Do not flush while the log is rewritten.
+    /// Skip fsync during an AOF rewrite.
     no_appendfsync_on_rewrite: bool = "no-appendfsync-on-rewrite", "no" => row(Bool);
-    /// Growth in percent after which the log is rewritten.
+    /// Growth percentage that triggers an AOF rewrite.
     auto_aof_rewrite_percentage: u64 = "auto-aof-rewrite-percentage", "100" => row(Int(0, INT));
-    /// Least size of a log that is rewritten.
+    /// Minimum AOF size for an automatic rewrite.
     auto_aof_rewrite_min_size: u64 = "auto-aof-rewrite-min-size", "64mb" => row(Memory(0, MAX));
-    /// Load a log whose end is cut off.
+    /// Load an AOF with a truncated tail.
     aof_load_truncated: bool = "aof-load-truncated", "yes" => row(Bool);
-    /// Most bytes at the end of the log that are left out if they are damaged; 0 refuses to start.
+    /// Maximum size of a corrupt AOF tail to discard; with 0, corruption aborts startup.
     aof_load_corrupt_tail_max_size: u64 = "aof-load-corrupt-tail-max-size", "0" => row(Memory(0, MAX));
-    /// Begin a rewritten log with a snapshot.
+    /// Start a rewritten AOF with an RDB snapshot.
     aof_use_rdb_preamble: bool = "aof-use-rdb-preamble", "yes" => row(Bool);
-    /// Write times into the log.
+    /// Write timestamps to the AOF.
     aof_timestamp_enabled: bool = "aof-timestamp-enabled", "no" => row(Bool);
-    /// Keep files of the log that are no longer needed.
+    /// Keep obsolete AOF files.
     aof_disable_auto_gc: bool = "aof-disable-auto-gc", "no" => row(Bool).hidden();
-    /// Flush a rewritten log as it is written.
+    /// Fsync incrementally during an AOF rewrite.
     aof_rewrite_incremental_fsync: bool = "aof-rewrite-incremental-fsync", "yes" => row(Bool).stored();
 
     // Replication.
-    /// Master to follow: its host and port, or nothing.
+    /// Host and port of the master to replicate, if any.
     replicaof: Option<Endpoint> = "replicaof", "" => row(Words).alias(&["slaveof"]).at_start();
-    /// Password given to the master.
+    /// Password for authenticating to the master.
     masterauth: Vec<u8> = "masterauth", "" => row(Text).alias(&["primaryauth"]).secret();
-    /// User given to the master.
+    /// User for authenticating to the master.
     masteruser: Vec<u8> = "masteruser", "" => row(Text).alias(&["primaryuser"]).secret();
-    /// Go on serving reads while the master is away.
+    /// Keep serving reads while disconnected from the master.
     replica_serve_stale_data: bool = "replica-serve-stale-data", "yes" =>
         row(Bool).alias(&["slave-serve-stale-data"]);
     /// Refuse writes on a replica.
     replica_read_only: bool = "replica-read-only", "yes" => row(Bool).alias(&["slave-read-only"]);
-    /// Rank among replicas when one is promoted, low first; 0 is never promoted.
+    /// Promotion priority, lowest first; a replica with 0 is never promoted.
     replica_priority: u32 = "replica-priority", "100" => row(Int(0, INT)).own().alias(&["slave-priority"]);
-    /// Address by which clients and sentinels reach this replica.
+    /// Address that this replica announces to clients and sentinels.
     replica_announce_ip: String = "replica-announce-ip", "" =>
         row(Text).own().alias(&["slave-announce-ip"]);
-    /// Port by which clients and sentinels reach this replica; 0 is `port`.
+    /// Port that this replica announces to clients and sentinels; 0 uses `port`.
     replica_announce_port: u16 = "replica-announce-port", "0" =>
         row(PORT).own().alias(&["slave-announce-port"]);
     /// Let sentinels list this replica.
@@ -597,156 +597,156 @@ settings! {
     /// Seconds between pings to replicas.
     repl_ping_replica_period: u64 = "repl-ping-replica-period", "10" =>
         row(Int(1, INT)).alias(&["repl-ping-slave-period"]);
-    /// Seconds of silence after which the replication link is closed.
+    /// Idle timeout of the replication link, in seconds.
     repl_timeout: u64 = "repl-timeout", "60" => row(Int(1, INT));
-    /// Bytes of the stream kept for replicas that come back.
+    /// Size of the replication backlog for partial resyncs.
     repl_backlog_size: u64 = "repl-backlog-size", "1mb" => row(Memory(1, MAX));
     /// Seconds after which the backlog is freed when no replica is left.
     repl_backlog_ttl: u64 = "repl-backlog-ttl", "3600" => row(Int(0, MAX));
     /// Collect small writes to replicas into fewer packets.
     repl_disable_tcp_nodelay: bool = "repl-disable-tcp-nodelay", "no" => row(Bool).stored();
-    /// Give other replicas time to join a full synchronisation.
+    /// Delay a full sync so that other replicas can join it.
     repl_diskless_sync: bool = "repl-diskless-sync", "yes" => row(Bool);
-    /// Seconds to wait for more replicas before a full synchronisation; 5 only with a million keys.
+    /// Seconds to wait for more replicas before a full sync; the default applies above 1M keys.
     repl_diskless_sync_delay: u64 = "repl-diskless-sync-delay", "5" => row(Int(0, INT));
-    /// Replicas that end that wait.
+    /// Number of waiting replicas that starts a full sync without further delay.
     repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", "0" => row(Int(0, INT));
-    /// How a replica loads a snapshot; ours keeps the old copy until the new one is complete.
+    /// Snapshot load mode of a replica; Slotward keeps the old data until the load completes.
     repl_diskless_load: &'static str = "repl-diskless-load", "disabled" =>
         row(Choice(&["disabled", "on-empty-db", "swapdb"])).stored();
-    /// Send the snapshot on a connection of its own; here replicas never wait for one another.
+    /// Send the snapshot on a separate connection; Slotward's replicas never block each other.
     dual_channel_replication_enabled: bool = "dual-channel-replication-enabled", "no" =>
         row(Bool).alias(&["repl-rdb-channel"]).stored();
-    /// Bytes that a replica keeps for itself meanwhile; 0 is as many as the master would.
+    /// Replica's buffer limit during a dual-channel full sync; 0 uses the master's limit.
     replica_full_sync_buffer_limit: u64 = "replica-full-sync-buffer-limit", "0" =>
         row(Memory(0, MAX)).stored();
-    /// Speak Multipath TCP with the master.
+    /// Use Multipath TCP to the master.
     repl_mptcp: bool = "repl-mptcp", "no" => row(Bool).stored();
-    /// Replicas without which writes are refused; 0 asks for none.
+    /// Minimum number of replicas required to accept writes; 0 disables the check.
     min_replicas_to_write: u32 = "min-replicas-to-write", "0" =>
         row(Int(0, INT)).alias(&["min-slaves-to-write"]);
-    /// Seconds since its last word within which such a replica counts.
+    /// Maximum seconds since a replica's last ack to count for `min-replicas-to-write`.
     min_replicas_max_lag: u64 = "min-replicas-max-lag", "10" =>
         row(Int(0, INT)).alias(&["min-slaves-max-lag"]);
-    /// When masters answer: `async` at once, `insync` when all who may succeed them have the write.
+    /// Reply to a write immediately (`async`), or once all in-sync replicas have it (`insync`).
     write_acks: &'static str = "write-acks", "async" => row(Choice(&["async", "insync"]));
-    /// Milliseconds after which such a reply becomes an error that says that the outcome is unknown.
+    /// Timeout for `insync` acks in milliseconds; the client then gets an unknown-outcome error.
     insync_timeout: u64 = "insync-timeout", "5000" => row(Int(1, INT));
-    /// Count only what replicas have on disk; all nodes then need `appendonly` and `appendfsync always`.
+    /// Count only writes fsynced by replicas; all nodes need `appendonly` and `appendfsync always`.
     insync_durable: bool = "insync-durable", "no" => row(Bool);
-    /// What a replica does about a command that fails.
+    /// Behavior when a replicated command fails.
     propagation_error_behavior: &'static str = "propagation-error-behavior", "ignore" =>
         row(Choice(&["ignore", "panic", "panic-on-replicas"])).stored();
-    /// A replica goes on when its disk fails.
+    /// Keep a replica running after disk write errors.
     replica_ignore_disk_write_errors: bool = "replica-ignore-disk-write-errors", "no" => row(Bool).stored();
 
     // The cluster.
-    /// Serve as a node of a cluster.
+    /// Enable cluster mode.
     cluster_enabled: bool = "cluster-enabled", "no" => row(Bool).at_start();
-    /// File with the node's identity; ours keeps its own name in `dir`.
+    /// Cluster state file; Slotward uses its own file in `dir`.
     cluster_config_file: String = "cluster-config-file", "nodes.conf" => row(Text).at_start().stored();
-    /// Milliseconds of silence after which gossip calls a node down; see `down-after-ms`.
+    /// Gossip failure timeout in milliseconds; see `down-after-ms`.
     cluster_node_timeout: u64 = "cluster-node-timeout", "15000" => row(Int(0, MAX)).stored();
     /// Milliseconds between gossip pings; see `heartbeat-ms`.
     cluster_ping_interval: u64 = "cluster-ping-interval", "1000" => row(Int(0, INT)).stored().hidden();
-    /// Share of the nodes that a gossip message speaks of, in percent.
+    /// Percentage of nodes included in a gossip message.
     cluster_message_gossip_perc: u32 = "cluster-message-gossip-perc", "10" =>
         row(Int(0, 100)).stored().hidden();
-    /// Port of the cluster bus, where sentinels inside nodes speak; 0 is `port` + 10000.
+    /// Cluster bus port, used by embedded sentinels; 0 uses `port` + 10000.
     cluster_port: u16 = "cluster-port", "0" => row(PORT).at_start();
-    /// Address by which other nodes and clients reach this node.
+    /// Address announced to other nodes and clients.
     cluster_announce_ip: String = "cluster-announce-ip", "" => row(Text).own();
-    /// Port by which they reach it; 0 is `port`.
+    /// Port announced to other nodes and clients; 0 uses `port`.
     cluster_announce_port: u16 = "cluster-announce-port", "0" => row(PORT).own();
-    /// Gossip port by which tools think they reach it; 0 is `cluster-port`.
+    /// Cluster bus port reported to tools; 0 uses `cluster-port`.
     cluster_announce_bus_port: u16 = "cluster-announce-bus-port", "0" => row(PORT).own();
-    /// TLS port by which they reach it.
+    /// TLS port announced to other nodes and clients.
     cluster_announce_tls_port: u16 = "cluster-announce-tls-port", "0" => row(PORT).own();
-    /// Host name that clients are told beside the address, or in its place.
+    /// Host name announced to clients, in addition to or instead of the address.
     cluster_announce_hostname: String = "cluster-announce-hostname", "" => row(Text).own();
-    /// Address that only clients are told, where they come by IPv4; see `announce-to`.
+    /// Address announced only to IPv4 clients; see `announce-to`.
     cluster_announce_client_ipv4: String = "cluster-announce-client-ipv4", "" => row(Text).own();
-    /// The same for those who come by IPv6.
+    /// Address announced only to IPv6 clients.
     cluster_announce_client_ipv6: String = "cluster-announce-client-ipv6", "" => row(Text).own();
-    /// Port that only clients are told; 0 is that of the nodes.
+    /// Port announced only to clients; 0 uses the port announced to nodes.
     cluster_announce_client_port: u16 = "cluster-announce-client-port", "0" => row(PORT).own();
-    /// The same for TLS.
+    /// TLS port announced only to clients; 0 uses the TLS port announced to nodes.
     cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port", "0" => row(PORT).own();
-    /// Name of this node for people.
+    /// Human-readable name of this node.
     cluster_announce_human_nodename: String = "cluster-announce-human-nodename", "" => row(Text).own().stored();
-    /// Whether clients are told addresses or host names.
+    /// Whether clients are given IP addresses or host names.
     cluster_preferred_endpoint_type: &'static str = "cluster-preferred-endpoint-type", "ip" =>
         row(Choice(&["ip", "hostname", "unknown-endpoint"]));
-    /// Refuse everything while some slot has no master.
+    /// Stop serving all slots while any slot has no master.
     cluster_require_full_coverage: bool = "cluster-require-full-coverage", "yes" => row(Bool);
     /// Serve reads while the cluster is down.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down", "no" => row(Bool);
-    /// Serve sharded publish and subscribe while the cluster is down.
+    /// Serve sharded Pub/Sub while the cluster is down.
     cluster_allow_pubsubshard_when_down: bool = "cluster-allow-pubsubshard-when-down", "yes" => row(Bool);
     /// Never promote this replica.
     cluster_replica_no_failover: bool = "cluster-replica-no-failover", "no" =>
         row(Bool).alias(&["cluster-slave-no-failover"]);
-    /// Times the node timeout after which a replica's data is too old; sentinels compare offsets.
+    /// Maximum replica staleness in node timeouts; Slotward's sentinels compare offsets.
     cluster_replica_validity_factor: u32 = "cluster-replica-validity-factor", "10" =>
         row(Int(0, INT)).alias(&["cluster-slave-validity-factor"]).stored();
-    /// Replicas that a master keeps when one moves to an orphan.
+    /// Minimum replicas that a master keeps when one migrates to an orphaned master.
     cluster_migration_barrier: u32 = "cluster-migration-barrier", "1" => row(Int(0, INT));
-    /// Let replicas move to masters that have none, and emptied masters follow who got their slots.
+    /// Move replicas to orphaned masters; emptied masters replicate their slots' new owner.
     cluster_allow_replica_migration: bool = "cluster-allow-replica-migration", "yes" => row(Bool);
-    /// Count what the commands of each slot cost, for `CLUSTER SLOT-STATS`.
+    /// Collect per-slot command statistics for `CLUSTER SLOT-STATS`.
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled", "no" => row(Bool);
-    /// Bytes of messages that may wait for another node of the cluster; 0 is 64 MiB.
+    /// Send buffer limit per cluster link; 0 uses 64 MiB.
     cluster_link_sendbuf_limit: u64 = "cluster-link-sendbuf-limit", "0" => row(Memory(0, MAX));
-    /// Seconds for which a forgotten node stays out; ours does until it is met again.
+    /// Seconds that a forgotten node stays banned; in Slotward, until the next `CLUSTER MEET`.
     cluster_blacklist_ttl: u64 = "cluster-blacklist-ttl", "60" => row(Int(0, INT)).stored();
-    /// What a node does that cannot write its view of the cluster.
+    /// Behavior when the cluster state cannot be saved.
     cluster_config_save_behavior: &'static str = "cluster-config-save-behavior", "sync" =>
         row(Choice(&["sync", "best-effort"])).stored();
-    /// Milliseconds that a failover by hand may take.
+    /// Timeout of a manual failover, in milliseconds.
     cluster_manual_failover_timeout: u64 = "cluster-manual-failover-timeout", "5000" =>
         row(Int(1, INT)).stored();
-    /// Moves of slots that are remembered after their end.
+    /// Maximum number of finished slot moves kept in the history.
     cluster_slot_migration_log_max_len: usize = "cluster-slot-migration-log-max-len", "1000" =>
         row(Int(0, INT)).alias(&["cluster-slot-migration-max-archived-tasks"]);
-    /// Bytes that the target of a move may be behind when writes are held up for its end.
+    /// Maximum lag of a slot move's target, in bytes, when writes pause for the handoff.
     cluster_slot_migration_handoff_max_lag_bytes: u64 = "cluster-slot-migration-handoff-max-lag-bytes",
         "256kb" => row(Memory(0, MAX)).alias(&["slot-migration-max-failover-repl-bytes"]).at_start();
-    /// Milliseconds for which writes are held up at most; here a second, and then the move begins again.
+    /// Maximum write pause in milliseconds; Slotward allows 1 s, then retries the slot move.
     cluster_slot_migration_write_pause_timeout: u64 = "cluster-slot-migration-write-pause-timeout",
         "10000" => row(Int(0, MAX)).stored();
 
     // Slotward's own: the sentinels, leases and the control plane.
-    /// The sentinels' addresses, `host:port` or `host:port@grpcport`; none is a node on its own.
+    /// Sentinel addresses, as `host:port` or `host:port@grpcport`; empty for a standalone node.
     sentinels: Vec<SentinelAddress> = "sentinels", "" => row(Words).at_start();
     /// (Sentinel) all members of the group, this one included.
     peers: Vec<SentinelAddress> = "peers", "" => row(Words).at_start();
-    /// (Sentinel) some other sentinels: through them it finds the rest and the group.
+    /// (Sentinel) seed sentinels, used to discover the rest of the group.
     seeds: Vec<SentinelAddress> = "seeds", "" => row(Words).at_start();
     /// (Sentinel) `monitor`, `auth-pass`… as in Redis's `sentinel.conf`, a line each.
     sentinel: SentinelLines = "sentinel", "" => row(Kind::Lines).at_start().secret();
-    /// Another password of the default user, who gets all rights: for whoever has forgotten his.
+    /// Extra password for the default user, with all permissions, to recover from a lockout.
     recovery_password: Vec<u8> = "recovery-password", "" => row(Text).own().at_start().secret();
-    /// (Sentinel) address by which nodes, clients and other sentinels reach this one.
+    /// (Sentinel) address announced to nodes, clients and other sentinels.
     sentinel_announce_ip: String = "sentinel-announce-ip", "" => row(Text).at_start();
-    /// (Sentinel) its gRPC port; 0 is `port` + 1000.
+    /// (Sentinel) gRPC port; 0 uses `port` + 1000.
     grpc_port: u16 = "grpc-port", "0" => row(PORT).at_start();
     /// Name of this node's shard outside a cluster.
     shard_name: String = "shard-name", "mymaster" => row(Name).at_start();
-    /// Address announced to everybody, unless a more particular setting says otherwise.
+    /// Announced address, unless a more specific setting overrides it.
     announce_ip: String = "announce-ip", "" => row(Text).at_start();
-    /// Port announced to everybody, unless a more particular setting says otherwise; 0 is `port`.
+    /// Announced port, unless a more specific setting overrides it; 0 uses `port`.
     announce_port: u16 = "announce-port", "0" => row(PORT).at_start();
-    /// Pairs NETWORK HOST: clients from there are told this host for every node (docs/docker.md).
+    /// NETWORK HOST pairs: clients in NETWORK get HOST for every node (docs/deploy/docker.md).
     announce_to: ClientHosts = "announce-to", "" => row(Words).at_start();
-    /// Where this node stands (a rack, a zone): masters get replicas in other ones.
+    /// This node's rack or zone; replicas are placed in other zones than their master.
     zone: String = "zone", "" => row(Text).alias(&["availability-zone"]).at_start();
-    /// Bytes a second that a move of slots copies at most; 0 is without a limit.
+    /// Throughput limit of a slot move, in bytes per second; 0 is unlimited.
     slot_migration_bytes_per_second: u64 = "slot-migration-bytes-per-second", "0" => row(Memory(0, MAX));
     /// Whether a master without an AOF saves a snapshot before slots that move to it are committed.
     slot_migration_save: bool = "slot-migration-save", "yes" => row(Bool);
     /// Whether a replica outside the in-sync set is promoted if no member is left. For caches.
     stale_replica_failover: bool = "stale-replica-failover", "no" => row(Bool);
-    /// Whether data that no other node is known to have go to `rollback/` before they are discarded.
+    /// Save possibly unreplicated data to `rollback/` before discarding it.
     rollback_files: bool = "rollback-files", "yes" => row(Bool);
     /// Seconds after which a rollback file is removed.
     rollback_max_age: u64 = "rollback-max-age", "604800" => row(Int(1, MAX));
@@ -754,24 +754,24 @@ settings! {
     rollback_max_size: u64 = "rollback-max-size", "1gb" => row(Memory(0, MAX));
     /// Milliseconds between heartbeats to the sentinels.
     heartbeat_ms: u64 = "heartbeat-ms", "100" => row(Int(1, 60_000)).at_start();
-    /// Milliseconds for which acknowledged heartbeats let a master accept writes.
+    /// Duration of a master's write lease, in milliseconds; acknowledged heartbeats renew it.
     lease_ms: u64 = "lease-ms", "1000" => row(Int(10, 600_000)).at_start();
-    /// By how many percent two machines' clocks may run apart.
+    /// Maximum clock rate drift between two machines, in percent.
     drift_margin_percent: u64 = "drift-margin-percent", "10" => row(Int(0, 100)).at_start();
-    /// Milliseconds without a heartbeat after which a sentinel holds a node down.
+    /// Milliseconds without a heartbeat after which a sentinel marks a node as down.
     down_after_ms: u64 = "down-after-ms", "1200" => row(Int(10, 600_000)).at_start();
-    /// Milliseconds in which a node may reconnect before a closed stream counts as its death.
+    /// Milliseconds that a node has to reconnect before a closed stream counts as a crash.
     reconnect_wait_ms: u64 = "reconnect-wait-ms", "50" => row(Int(0, 60_000)).at_start();
-    /// `strict` waits for the lease to end even when a master's death seems certain.
+    /// `strict` waits for the lease to expire even if the master appears to have crashed.
     fencing: &'static str = "fencing", "fast" => row(Choice(&["fast", "strict"])).at_start();
     /// (Sentinel) milliseconds between the Raft leader's heartbeats.
     raft_heartbeat_ms: u64 = "raft-heartbeat-ms", "50" => row(Int(1, 60_000)).at_start();
-    /// (Sentinel) least milliseconds before an election.
+    /// (Sentinel) minimum Raft election timeout, in milliseconds.
     raft_election_min_ms: u64 = "raft-election-min-ms", "150" => row(Int(2, 600_000)).at_start();
-    /// (Sentinel) most milliseconds before an election.
+    /// (Sentinel) maximum Raft election timeout, in milliseconds.
     raft_election_max_ms: u64 = "raft-election-max-ms", "300" => row(Int(3, 600_000)).at_start();
 }
 
-/// Names of settings that Redis once had: accepted and forgotten, as Redis itself does.
+/// Obsolete Redis settings, which are accepted and ignored, as in Redis.
 pub(crate) const RETIRED: &[&str] =
     &["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];

@@ -1,23 +1,24 @@
-//! Bytes as text without loss, and the marks with which editors begin files.
+//! Lossless conversion between bytes and strings, and byte order mark handling.
 //!
-//! Redis's settings are bytes: a password may be anything. Here words travel as `String`s, since all but a few
-//! settings are text. [`text_of`] puts a character of a private range in the place of each byte that is no UTF-8,
-//! and [`bytes_of`] puts the byte back. A setting that is bytes has the type `Vec<u8>`; one that is text refuses
-//! such characters.
+//! Redis settings are bytes, so a password may be binary. This crate passes arguments as `String`s,
+//! since nearly all settings are text. [`text_of`] maps each invalid UTF-8 byte to a private-use
+//! character, and [`bytes_of`] reverses that. Binary settings have the type `Vec<u8>`; text
+//! settings reject such characters.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
-/// The bytes that can be wrong in UTF-8 (`0x80` and above), each as a character.
+/// Private-use characters that represent the bytes `0x80..=0xff`.
 const STAND_INS: RangeInclusive<char> = '\u{10fe80}'..='\u{10feff}';
 
-/// These bytes as text, from which [`bytes_of`] makes the same bytes.
+/// Converts bytes to a string that [`bytes_of`] converts back losslessly.
 pub fn text_of(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             if STAND_INS.contains(&c) {
-                // It is not one of ours: it was in the bytes, and has to be there again.
+                // The input itself contains an escape character. Escape its bytes so that it
+                // round-trips.
                 let mut encoded = [0; 4];
                 text.extend(c.encode_utf8(&mut encoded).bytes().map(stand_in));
             } else {
@@ -30,20 +31,20 @@ pub fn text_of(bytes: &[u8]) -> String {
 }
 
 fn stand_in(byte: u8) -> char {
-    char::from_u32(0x10_fe00 + u32::from(byte)).expect("it is below the last character")
+    char::from_u32(0x10_fe00 + u32::from(byte)).expect("the code point is valid")
 }
 
-/// The byte that a character stands for, if it stands for one.
+/// Returns the byte that `c` represents, if it is an escape.
 pub(crate) fn byte_behind(c: char) -> Option<u8> {
     STAND_INS.contains(&c).then(|| u32::from(c).to_le_bytes()[0])
 }
 
-/// Whether some of it stands for bytes that are no UTF-8.
+/// Whether `text` contains escaped non-UTF-8 bytes.
 pub(crate) fn has_raw_bytes(text: &str) -> bool {
     text.contains(|c| byte_behind(c).is_some())
 }
 
-/// The bytes of which [`text_of`] has made this text.
+/// The inverse of [`text_of`].
 pub fn bytes_of(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for c in text.chars() {
@@ -55,32 +56,32 @@ pub fn bytes_of(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Text in an encoding of two bytes a character.
+/// The file is encoded as UTF-16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the file is in UTF-16, which some editors call Unicode: save it as UTF-8")]
 pub struct WideText;
 
-/// The lines of a text file: without an editor's mark, and with the ends of lines that every reader here knows.
+/// Strips a byte order mark and converts CR-only line endings to LF.
 ///
 /// # Errors
 /// When the file is in UTF-16.
 pub fn plain_text(bytes: &[u8]) -> Result<Cow<'_, [u8]>, WideText> {
     let text = without_mark(bytes)?;
-    // Some programs end lines as Macs once did. Such a file that begins with a comment would be nothing else.
+    // With CR-only line endings, a file that starts with a comment would parse as one long comment.
     if text.contains(&b'\n') || !text.contains(&b'\r') {
         return Ok(Cow::Borrowed(text));
     }
     Ok(text.iter().map(|byte| if *byte == b'\r' { b'\n' } else { *byte }).collect())
 }
 
-/// The content of a file: without the mark with which some editors begin one in UTF-8.
+/// Strips a UTF-8 byte order mark.
 ///
 /// # Errors
 /// When the file is in UTF-16.
 pub fn without_mark(bytes: &[u8]) -> Result<&[u8], WideText> {
     match bytes {
         [0xef, 0xbb, 0xbf, content @ ..] => Ok(content),
-        // The mark, or two plain characters without one.
+        // Detect UTF-16 by its BOM or by two leading ASCII characters.
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(WideText),
         [1..=0x7f, 0, 1..=0x7f, 0, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Err(WideText),
         _ => Ok(bytes),

@@ -1,4 +1,4 @@
-//! Settings whose value is more than a word: save points, buffer limits, addresses.
+//! Structured setting values: save points, buffer limits and addresses.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,16 +13,16 @@ use crate::text::bytes_of;
 /// Write a snapshot after `seconds` if at least `changes` keys changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SavePoint {
-    /// The seconds.
+    /// Minimum interval in seconds.
     pub seconds: u64,
-    /// The changes.
+    /// Minimum number of changes.
     pub changes: u64,
 }
 
 impl Field for Vec<SavePoint> {
     fn update(&mut self, _: Kind, words: &[String], first: bool) -> Result<(), BadValue> {
         let mut points = if first { Vec::new() } else { self.clone() };
-        // Without words, or with an empty one, there are none.
+        // No arguments, or one empty argument, clears the list.
         if words.iter().all(String::is_empty) && words.len() < 2 {
             self.clear();
             return Ok(());
@@ -50,12 +50,12 @@ impl Field for Vec<SavePoint> {
     }
 }
 
-/// When a client that does not read its replies is disconnected.
+/// Output buffer limits beyond which a client is disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BufferLimit {
-    /// At once beyond this many bytes; 0 is no limit.
+    /// Disconnect immediately above this size; 0 means no limit.
     pub hard_bytes: u64,
-    /// After `soft_seconds` beyond this many bytes; 0 is no limit.
+    /// Disconnect after `soft_seconds` above this size; 0 means no limit.
     pub soft_bytes: u64,
     /// How long the soft limit may be exceeded.
     pub soft_seconds: u64,
@@ -124,9 +124,9 @@ impl Field for BufferLimits {
 /// Bytes, or a percentage of `maxmemory`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BytesOrPercent {
-    /// So many bytes; 0 is no limit.
+    /// A size in bytes; 0 means no limit.
     Bytes(u64),
-    /// So many hundredths of `maxmemory`.
+    /// A percentage of `maxmemory`.
     Percent(u8),
 }
 
@@ -203,14 +203,14 @@ impl Field for Option<Endpoint> {
     }
 }
 
-/// Where a sentinel is reached.
+/// A sentinel's address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SentinelAddress {
     /// Host name or address.
     pub host: String,
-    /// The port that speaks RESP.
+    /// The RESP port.
     pub port: u16,
-    /// The port that speaks gRPC: `port` + 1000 unless written `host:port@grpcport`.
+    /// The gRPC port: `port` + 1000 unless given as `host:port@grpcport`.
     pub grpc_port: u16,
 }
 
@@ -225,13 +225,13 @@ impl fmt::Display for SentinelAddress {
 }
 
 impl SentinelAddress {
-    /// Reads `host:port` or `host:port@grpcport`; an IPv6 address may stand in brackets.
+    /// Parses `host:port` or `host:port@grpcport`. An IPv6 address may be in brackets.
     ///
     /// # Errors
-    /// When it is neither.
+    /// If the address is malformed.
     pub fn parse(text: &str) -> Result<SentinelAddress, BadValue> {
         let bad = |why: &str| {
-            BadValue::other(format!("'{text}' is no address of a sentinel (host:port): {why}"))
+            BadValue::other(format!("'{text}' is not a valid sentinel address (host:port): {why}"))
         };
         let (address, grpc) = match text.split_once('@') {
             Some((address, grpc)) => (address, Some(grpc)),
@@ -260,7 +260,7 @@ impl SentinelAddress {
 impl Field for Vec<SentinelAddress> {
     fn update(&mut self, _: Kind, words: &[String], first: bool) -> Result<(), BadValue> {
         let mut addresses = if first { Vec::new() } else { self.clone() };
-        // One word may hold the whole list, since it travels so through environment variables.
+        // Environment variables pass the whole list as one argument.
         for text in words.iter().flat_map(|word| word.split([' ', ','])).filter(|t| !t.is_empty()) {
             let address = SentinelAddress::parse(text)?;
             if addresses.contains(&address) {
@@ -278,7 +278,7 @@ impl Field for Vec<SentinelAddress> {
     }
 }
 
-/// A directive that stands on a line of its own any number of times, kept word by word.
+/// A repeatable directive, stored as the arguments of each line.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lines(pub Vec<Vec<String>>);
 
@@ -299,7 +299,7 @@ impl Field for Lines {
 }
 
 impl Lines {
-    /// The words of each line, which may be any bytes.
+    /// The arguments of each line as raw bytes.
     pub fn bytes(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
         self.0.iter().map(|line| line.iter().map(|word| bytes_of(word)).collect())
     }
@@ -329,7 +329,7 @@ impl KeyspaceEvents {
         (b'o', 1 << 15),
         (b'c', 1 << 16),
     ];
-    /// What the letter `A` stands for: every class but misses, new and replaced keys.
+    /// The alias `A`: every class except misses, new keys and overwrites.
     const ALL: u32 = 0b10_0111_1111_1100;
 
     /// Whether the class that this letter names is published.
@@ -371,16 +371,16 @@ impl Field for KeyspaceEvents {
     }
 }
 
-/// Numbers of processors, written as `0-6:2,9`: every second one from 0 to 6, and 9.
+/// A CPU list such as `0-6:2,9`: every second CPU from 0 to 6, and CPU 9.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CpuList {
     text: String,
-    /// The numbers; none is no wish.
+    /// CPU numbers; empty means no affinity.
     pub numbers: Vec<usize>,
 }
 
 impl CpuList {
-    /// More than any kernel knows of.
+    /// Upper bound on the CPU numbers of any kernel.
     const PROCESSORS_MAX: usize = 8192;
 
     fn parse(text: &str) -> Option<Vec<usize>> {
@@ -401,7 +401,7 @@ impl Field for CpuList {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         let text = single(words)?;
         let numbers = CpuList::parse(text)
-            .ok_or_else(|| BadValue::other("processors are written as in '0-6:2,9'"))?;
+            .ok_or_else(|| BadValue::other("expected a CPU list such as '0-6:2,9'"))?;
         *self = CpuList { text: text.to_owned(), numbers };
         Ok(())
     }

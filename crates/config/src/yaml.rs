@@ -1,7 +1,8 @@
-//! YAML files: the same names, flat or nested.
+//! YAML configuration, with flat or nested setting names.
 //!
-//! `cluster: {enabled: yes}` is `cluster-enabled: yes`. Values are the text as it was typed: a password `1.50`
-//! or `010` is no number. The only module that knows the parser.
+//! `cluster: {enabled: yes}` equals `cluster-enabled: yes`. Scalars are kept verbatim, so a
+//! password such as `1.50` or `010` is not parsed as a number. Only this module uses the YAML
+//! parser.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -15,19 +16,19 @@ use crate::text::text_of;
 
 /// Longer files are refused before they are parsed.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Names have fewer parts.
+/// Maximum nesting depth; no setting name has this many parts.
 const DEPTH_MAX: usize = 16;
-/// Values in a file, those counted again that an alias repeats.
+/// Maximum number of values after alias expansion.
 const VALUES_MAX: usize = 100_000;
 
-/// What a line of `redis.conf` would say.
+/// The equivalent of a `redis.conf` line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Directive {
-    /// The number of the line on which the value begins, from 1.
+    /// One-based line number of the value.
     pub(crate) line: usize,
-    /// The name and the words of its value.
+    /// The setting name and its arguments.
     pub(crate) words: Vec<String>,
-    /// Nothing stands behind the name, or a word that means nothing.
+    /// Whether the value is missing or a YAML null.
     pub(crate) is_null: bool,
 }
 
@@ -36,7 +37,7 @@ pub(crate) fn directives(text: &[u8]) -> Result<Vec<Directive>, String> {
     if text.len() > TEXT_BYTES_MAX {
         return Err("the file is too long".to_owned());
     }
-    // Some other encoding may stand in comments, and in passwords.
+    // Comments and passwords may contain non-UTF-8 bytes.
     let text = text_of(text);
     let mut found = Found::default();
     match Reader::new(&text).document()? {
@@ -61,7 +62,7 @@ enum Value {
     Mapping(Vec<(String, Rc<Node>)>),
 }
 
-/// Puts the parser's events together.
+/// Builds a tree from the parser's events.
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
@@ -78,14 +79,14 @@ impl<'a> Reader<'a> {
             Some(Ok(event)) => Ok(event),
             Some(Err(error)) => {
                 let line = error.marker().line();
-                // The parser often notices one only on the next line.
+                // The parser often reports a no-break space only on the following line.
                 let mut before = self.text.lines().enumerate().take(line);
                 let odd = before.find(|(_, line)| has_odd_blank(line));
                 let hint = odd
                     .map_or_else(String::new, |(at, _)| format!(" (line {}: {ODD_BLANK})", at + 1));
                 Err(format!("line {line}: {}{hint}", error.info()))
             }
-            None => Err("the file ends too early".to_owned()),
+            None => Err("unexpected end of file".to_owned()),
         }
     }
 
@@ -97,7 +98,9 @@ impl<'a> Reader<'a> {
                 (Event::StreamEnd, _) => return Ok(found),
                 (Event::DocumentStart(_), span) if found.is_some() => {
                     let line = span.start.line();
-                    return Err(format!("line {line}: a second document begins; there can be one"));
+                    return Err(format!(
+                        "line {line}: a second document begins; only one is allowed"
+                    ));
                 }
                 (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd, _) => {}
                 (event, span) => found = Some(self.node(event, span, 0)?),
@@ -113,7 +116,7 @@ impl<'a> Reader<'a> {
         let (anchor, tag, value) = match event {
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
-                return known.ok_or_else(|| format!("line {line}: an alias of what it is part of"));
+                return known.ok_or_else(|| format!("line {line}: recursive alias"));
             }
             Event::Scalar(text, style, anchor, tag) => (anchor, tag, scalar(&text, style)),
             Event::SequenceStart(anchor, tag) => (anchor, tag, self.sequence(depth)?),
@@ -123,7 +126,7 @@ impl<'a> Reader<'a> {
         if tag.as_deref().is_some_and(|tag| !is_plain(tag)) {
             // It may be a password, so it is not shown.
             return Err(format!(
-                "line {line}: nothing here reads a value with a tag; quote a value that begins with !"
+                "line {line}: a value with a tag is not supported; quote a value that begins with !"
             ));
         }
         let node = Rc::new(Node { line, value });
@@ -156,7 +159,7 @@ impl<'a> Reader<'a> {
                 return Err(format!("line {line}: a name is expected"));
             };
             if !seen.insert(key.clone()) {
-                return Err(format!("line {line}: '{key}' stands there twice"));
+                return Err(format!("line {line}: '{key}' is a duplicate key"));
             }
             let (event, span) = self.next()?;
             entries.push((key.clone(), self.node(event, span, depth + 1)?));
@@ -167,21 +170,21 @@ impl<'a> Reader<'a> {
 fn scalar(text: &str, style: ScalarStyle) -> Value {
     let (text, is_null) = match style {
         ScalarStyle::Plain if matches!(text, "" | "~" | "null" | "Null" | "NULL") => ("", true),
-        // The end of the last line of a block is none of the value.
+        // A block scalar's trailing newline is not part of the value.
         ScalarStyle::Literal | ScalarStyle::Folded => (text.trim_end_matches('\n'), false),
         _ => (text, false),
     };
     Value::Scalar { text: text.to_owned(), is_null }
 }
 
-/// Whether a tag leaves a value what it is.
+/// Whether a tag leaves the value unchanged.
 fn is_plain(tag: &Tag) -> bool {
     const PLAIN: &[&str] = &["str", "int", "float", "bool", "null", "seq", "map"];
     (tag.is_yaml_core_schema() && PLAIN.contains(&tag.suffix.as_str()))
         || (tag.handle.is_empty() && tag.suffix == "!")
 }
 
-/// The directives so far.
+/// Collects directives while walking the tree.
 #[derive(Default)]
 struct Found {
     directives: Vec<Directive>,
@@ -321,10 +324,10 @@ mod tests {
             ("a list", "- a\n- b\n", "mapping"),
             ("lists in lists", "\na: [[1]]", "line 2"),
             ("not closed", "a: {", "did not find"),
-            ("twice", "a: 1\nb: 2\na: 3", "line 3: 'a' stands there twice"),
+            ("twice", "a: 1\nb: 2\na: 3", "line 3: 'a' is a duplicate key"),
             ("two documents", "a: 1\n---\nb: 1", "line 2"),
             ("an encrypted value", "a: !vault x", "a value with a tag"),
-            ("copied from a page", "a:\u{a0}b\nc: d", "line 1: there is a no-break space"),
+            ("copied from a page", "a:\u{a0}b\nc: d", "line 1: it contains a no-break space"),
             ("part of itself", "a: &a [*a]", "line 1"),
         ] {
             let error = read(text).unwrap_err();

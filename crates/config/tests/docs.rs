@@ -1,4 +1,4 @@
-//! docs/configuration.md is made from the table of settings; `UPDATE=1` writes it again.
+//! Checks docs/reference/configuration.md against the settings table. `UPDATE=1` regenerates it.
 
 use std::fmt::Write;
 use std::fs;
@@ -11,32 +11,32 @@ const INTRODUCTION: &str = "\
 
 # Configuration
 
-A node takes its settings from, later ones winning: the defaults below; the configuration file
+A node reads these sources, later ones taking precedence: the defaults below; the configuration file
 named first on the command line (the syntax of `redis.conf`, or YAML if its name ends in `.yaml` or
 `.yml`, in any case), with the files that it `include`s; environment variables `SLOTWARD_…` (`maxmemory` is
 `SLOTWARD_MAXMEMORY`, `cluster-enabled` is `SLOTWARD_CLUSTER_ENABLED`; `SLOTWARD_CONFIG_FILE` names
 the file if the command line does not; passwords also come from files, `SLOTWARD_REQUIREPASS_FILE`
 names one that holds `requirepass`); options on the command line (`--maxmemory 1gb`). An unknown
-name or a bad value ends the start.
+name or an invalid value aborts startup.
 
 **YAML.** Names may be nested: `cluster: {enabled: yes}`. A value is the text as typed: `requirepass: 1.50` is these
-four characters. A password that begins with `#` stands in quotes.
+four characters. A password that begins with `#` must be quoted.
 
 **Environment.** `true` and `false` are `yes` and `no`, as in YAML. Variables that Kubernetes sets for a Service
-called `slotward` (`SLOTWARD_PORT=tcp://…`, `SLOTWARD_SERVICE_HOST`…) are no settings.
+called `slotward` (`SLOTWARD_PORT=tcp://…`, `SLOTWARD_SERVICE_HOST`…) are ignored.
 
-**Passwords** are bytes, as in Redis, and may be in any encoding; all other values are UTF-8. Without a password,
-`requirepass \"\"` says so in `redis.conf`. An empty one from any other source gives a warning at the start; an empty
-file for `SLOTWARD_REQUIREPASS_FILE`, and `requirepass:` in YAML with nothing behind it, end the start.
+**Passwords** are bytes, as in Redis, and may be in any encoding; all other values are UTF-8. To disable the password, write
+`requirepass \"\"` in `redis.conf`. An empty password from any other source logs a warning at startup; an empty
+file for `SLOTWARD_REQUIREPASS_FILE`, and `requirepass:` in YAML without a value, abort startup.
 
-Files may have Windows's line ends and begin with a byte-order mark, if they are in UTF-8. A file in UTF-16 is
+Files may have Windows line endings and begin with a byte-order mark, if they are in UTF-8. A file in UTF-16 is
 refused.
 
 *Change*: `live` settings change by `CONFIG SET`; `start` ones only by a restart; `protected` ones
 by `CONFIG SET` if `enable-protected-configs` permits it.
 
-Settings marked † are accepted and kept, so that existing files load, and have no effect yet; a
-warning at the start names those that were set.
+Settings marked † are accepted and stored, so that existing files load, and have no effect yet; a
+warning at startup lists those that were set.
 
 | Setting | Default | Change | Value | What it does |
 |---|---|---|---|---|
@@ -45,12 +45,15 @@ warning at the start names those that were set.
 #[test]
 fn the_page_is_fresh() {
     let page = page();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, &page).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == page, "docs/configuration.md is not fresh: run `cargo xtask docs`");
+    assert!(
+        written == page,
+        "docs/reference/configuration.md is not fresh: run `cargo xtask docs`"
+    );
 }
 
 fn page() -> String {

@@ -1,4 +1,4 @@
-//! Which nodes there are, and who has which slots: as sentinels tell it, or as the nodes do that have none.
+//! The topology, as reported by the sentinels or, without sentinels, by the nodes.
 
 use serde_json::{Value as Json, json};
 use slotward_resp::info::subfield;
@@ -8,18 +8,18 @@ use slotward_types::Slot;
 use crate::info::Info;
 use crate::link::Address;
 
-/// What nodes are to each other.
+/// The deployment mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// They share slots.
+    /// Cluster mode.
     Cluster,
     /// A master and its replicas.
     Group,
-    /// There is one.
+    /// A standalone node.
     Single,
 }
 
-/// All that is known without asking each node.
+/// The topology, without per-node details.
 #[derive(Debug, Clone)]
 pub(crate) struct Cluster {
     pub(crate) mode: Mode,
@@ -28,22 +28,22 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// In the order of their first slots.
     pub(crate) shards: Vec<Shard>,
-    /// As the page gets them.
+    /// The sentinels, in the API's format.
     pub(crate) sentinels: Vec<Json>,
-    /// Slots on their way, with the names of shards.
+    /// Slot moves in progress, with shard names.
     pub(crate) moves: Vec<Move>,
 }
 
 /// A node.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
-    /// What the page calls it.
+    /// Its ID in the API.
     pub(crate) id: String,
     pub(crate) address: Address,
-    /// The id of its shard; none if it has no place yet.
+    /// The ID of its shard; `None` if unassigned.
     pub(crate) shard: Option<String>,
     pub(crate) is_master: bool,
-    /// Whether others hear it.
+    /// Whether its peers consider it online.
     pub(crate) is_online: bool,
     pub(crate) link: Option<String>,
     pub(crate) lag_bytes: Option<u64>,
@@ -58,14 +58,14 @@ pub(crate) struct Shard {
     pub(crate) epoch: Option<u64>,
     /// The id of its master.
     pub(crate) master: String,
-    /// As first and last.
+    /// Inclusive slot ranges.
     pub(crate) slots: Vec<(u16, u16)>,
     pub(crate) serving: bool,
-    /// Its last changes of master, as sentinels tell them.
+    /// Its recent failovers, as reported by the sentinels.
     pub(crate) takeovers: Json,
 }
 
-/// Slots that go from one shard to another.
+/// A slot move between two shards.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Move {
     pub(crate) slots: Vec<(u16, u16)>,
@@ -98,7 +98,7 @@ impl Cluster {
         self.shards.iter().find(has)
     }
 
-    /// How it is in a word: `ok`, `degraded` (a node is missing), `down` (slots that nobody serves).
+    /// The overall state: `ok`, `degraded` (a node is down) or `down` (some slots are not served).
     pub(crate) fn state(&self) -> &'static str {
         let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
         let served: usize =
@@ -112,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// Reads the document of `SLOTWARD STATUS`. Under TLS nodes have another port.
+    /// Parses the `SLOTWARD STATUS` document. With `secured`, uses the nodes' TLS ports.
     pub(crate) fn of_status(document: &Json, secured: bool) -> Option<Cluster> {
         let (mut nodes, mut shards) = (Vec::new(), Vec::new());
         for shard in list(&document["shards"]) {
@@ -155,7 +155,7 @@ impl Cluster {
         })
     }
 
-    /// Reads `CLUSTER NODES` of the node at this address, which may not know it itself.
+    /// Parses `CLUSTER NODES` from the node at `queried`, which may not know its own address.
     pub(crate) fn of_nodes(lines: &str, asked: &Address) -> Cluster {
         let mut lines = cluster_nodes::parse(lines);
         lines.retain(|line| !line.is("noaddr") && !line.is("handshake"));
@@ -191,7 +191,7 @@ impl Cluster {
         Cluster { mode: Mode::Cluster, nodes, shards, ..Cluster::empty() }
     }
 
-    /// Reads `INFO replication` of a master that shares no slots. Such nodes are called by their addresses.
+    /// Parses `INFO replication` of a non-cluster master. Such nodes use their addresses as IDs.
     pub(crate) fn of_master(info: &Info, asked: &Address) -> Cluster {
         let id = asked.to_string();
         let replicas = (0..).map_while(|index| info.get(&format!("slave{index}")));

@@ -1,16 +1,16 @@
-//! The servers' own command table: which commands only read, and where their keys are.
+//! The servers' command table: which commands are read-only, and where their keys are.
 //!
-//! What the flags do not call a read counts as a change: scripts, which may do anything, and all that is unknown.
+//! Any command not known to be read-only counts as a write, including scripts and unknown commands.
 
 use std::collections::HashMap;
 
 use slotward_resp::Value;
 
-/// The table that `COMMAND` tells. Subcommands are called `config|get`.
+/// The table returned by `COMMAND`. Subcommands are named like `config|get`.
 #[derive(Debug, Default)]
 pub(crate) struct Commands(HashMap<String, Row>);
 
-/// What is known of a command.
+/// A command's metadata.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Row {
     reads: bool,
@@ -19,28 +19,29 @@ pub(crate) struct Row {
     is_script: bool,
     pub(crate) is_dangerous: bool,
     pub(crate) has_subcommands: bool,
-    /// Whether only the server can say where the keys are.
+    /// Whether only the server can determine the key positions.
     pub(crate) has_movable_keys: bool,
-    /// First and last argument that is a key, and the distance between two; a last one below zero counts from the end.
+    /// First key index, last key index and step. A negative last index counts from the end.
     keys: (i64, i64, i64),
 }
 
-/// What a command would do.
+/// The classification of a command invocation.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Verdict {
     /// Its name in the table.
     pub(crate) name: String,
-    /// Whether it may change something.
+    /// Whether it may modify state.
     pub(crate) changes: bool,
-    /// Whether the connection is afterwards as it was before.
+    /// Whether it leaves the connection's state unchanged.
     pub(crate) leaves_no_trace: bool,
     /// Whether the servers know it.
     pub(crate) is_known: bool,
-    /// Its row; of an unknown one nothing is said.
+    /// Its metadata; the default for an unknown command.
     pub(crate) row: Row,
 }
 
-/// Commands without data that only tell something. Their flags are those of commands that change the server.
+/// Read-only introspection commands. Their flags do not distinguish them from commands that modify
+/// the server.
 const TELLING: &[&str] = &[
     "acl|cat",
     "acl|dryrun",
@@ -122,7 +123,7 @@ const TELLING: &[&str] = &[
     "time",
 ];
 
-/// Commands that make no sense here, and why.
+/// Commands that the console rejects, with the reason.
 const REFUSED: &[(&[&str], &str)] = &[
     (
         &["subscribe", "psubscribe", "ssubscribe", "monitor", "sync", "psync"],
@@ -135,32 +136,32 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["auth", "hello", "quit", "reset"], "the page logs in and out"),
 ];
 
-/// Why the console does not send this command, if it does not.
+/// Returns the reason if the console rejects this command.
 pub(crate) fn refusal(name: &str) -> Option<&'static str> {
     REFUSED.iter().find_map(|(names, why)| names.contains(&name).then_some(*why))
 }
 
 impl Commands {
-    /// Reads the reply to `COMMAND`.
+    /// Parses the reply to `COMMAND`.
     pub(crate) fn parse(reply: &Value) -> Commands {
         let mut table = HashMap::new();
         reply.as_array().unwrap_or_default().iter().for_each(|entry| add(entry, &mut table));
         Commands(table)
     }
 
-    /// Whether there is nothing to judge by.
+    /// Whether the table is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What a command with these arguments would do.
+    /// Classifies a command invocation.
     pub(crate) fn judge<T: AsRef<[u8]>>(&self, arguments: &[T]) -> Verdict {
         let word = |at: usize| {
             let word = arguments.get(at).map(AsRef::as_ref).unwrap_or_default();
             String::from_utf8_lossy(word).to_ascii_lowercase()
         };
         let mut name = word(0);
-        // The table's names of subcommands are no commands.
+        // A literal `config|get` is not a valid command name.
         let is_name = !name.contains('|');
         if self.0.get(&name).is_some_and(|row| row.has_subcommands) && arguments.len() > 1 {
             name = format!("{name}|{}", word(1));

@@ -1,4 +1,4 @@
-//! The console as a whole: what it is told at its beginning, and from a path to an answer.
+//! The console's options, shared state and request routing.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,28 +20,28 @@ use crate::live::Live;
 use crate::session::{Session, Sessions, token};
 use crate::{api, files, guard};
 
-/// Where all of it is served: the page here, its files and its interface below.
+/// The base path of the page, its assets and its API.
 pub const PATH: &str = "/console/";
 
-/// Streams of events at a time.
+/// Maximum number of concurrent event streams.
 const STREAMS_MAX: usize = 32;
-/// So many nodes are tried before the cluster counts as gone.
+/// Maximum number of nodes tried before the cluster counts as unreachable.
 const CANDIDATES_MAX: usize = 8;
 
-/// How a cluster is reached, and who may look at it.
+/// Connection and access options.
 #[derive(Clone)]
 pub struct Options {
-    /// Nodes or sentinels, as `HOST:PORT`. The first that answers names the others.
+    /// Seed nodes or sentinels, as `HOST:PORT`. The rest is discovered from the first that replies.
     pub seeds: Vec<String>,
-    /// How they are spoken to.
+    /// TLS settings for connections to them.
     pub security: Security,
     /// The password of sentinels, if they have one.
     pub sentinel_password: Vec<u8>,
-    /// Whether everybody may look at a cluster without a password. If not, only this machine may.
+    /// Whether remote browsers may access a cluster without a password. If not, only loopback may.
     pub open: bool,
-    /// A user as whom a visitor is logged in who comes by the [entrance](Console::entrance).
+    /// The credentials used for the [login link](Console::login_link).
     pub login: Option<Credentials>,
-    /// A folder with the page, in place of that in the binary.
+    /// A directory to serve the assets from, instead of the embedded ones.
     pub page: Option<PathBuf>,
 }
 
@@ -49,7 +49,7 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Console(Arc<Shared>);
 
-/// What all sessions share.
+/// State shared by all sessions.
 pub(crate) struct Shared {
     seeds: Mutex<Vec<Address>>,
     pub(crate) security: Security,
@@ -57,24 +57,24 @@ pub(crate) struct Shared {
     open: bool,
     entrance: Option<(String, Credentials)>,
     page: Option<PathBuf>,
-    /// Nodes of the cluster, that which answered last first.
+    /// Known nodes, starting with the last that replied.
     known: Mutex<Vec<Address>>,
     pub(crate) commands: tokio::sync::Mutex<Option<(Instant, Arc<Commands>)>>,
     pub(crate) sessions: Sessions,
-    /// Everybody who is not logged in.
+    /// The session shared by unauthenticated users.
     anonymous: Arc<Session>,
     pub(crate) guesses: Mutex<Guesses>,
     pub(crate) streams: Streams,
     pub(crate) live: Live,
-    /// What `api/commands` tells: it is long, and the same for all.
+    /// The cached `api/commands` response, which is large and the same for all sessions.
     pub(crate) manual: tokio::sync::Mutex<Option<Arc<str>>>,
 }
 
 impl Console {
-    /// The console of the cluster that these options name.
+    /// Creates a console with these options.
     pub fn new(options: Options) -> Console {
         let seeds = options.seeds.iter().filter_map(|seed| Address::parse(seed)).collect();
-        // Without randomness nobody comes in this way.
+        // If no random token can be generated, there is no login link.
         let entrance = options.login.and_then(|login| Some((token().ok()?, login)));
         Console(Arc::new(Shared {
             seeds: Mutex::new(seeds),
@@ -94,18 +94,19 @@ impl Console {
         }))
     }
 
-    /// What stands behind [`PATH`] in an address that logs in whoever has it, if there is a user for that.
+    /// Returns the login link relative to [`PATH`], if credentials are configured. Anyone who has
+    /// the link can log in.
     pub fn entrance(&self) -> Option<String> {
         self.0.entrance.as_ref().map(|(token, _)| format!("api/enter?token={token}"))
     }
 
-    /// Looks at the cluster of these nodes from now on.
+    /// Replaces the seed nodes.
     pub fn look_at(&self, nodes: Vec<String>) {
         let nodes = nodes.iter().filter_map(|node| Address::parse(node)).collect();
         *self.0.seeds.lock().expect("no holder of this lock panics") = nodes;
     }
 
-    /// Answers a request whose path begins with [`PATH`].
+    /// Handles a request whose path starts with [`PATH`].
     pub async fn answer(&self, request: &Request) -> Response {
         let name = request.path.strip_prefix(PATH).unwrap_or_default();
         let response = match name.strip_prefix("api/") {
@@ -118,49 +119,50 @@ impl Console {
         response.with("referrer-policy", "no-referrer")
     }
 
-    /// Serves it alone, until the task ends. `names`: host names by which visitors may call it.
+    /// Serves the console standalone until the task is cancelled. `names` are the accepted host
+    /// names.
     pub async fn serve(self, listener: TcpListener, names: Vec<String>) {
         slotward_http::serve(Arc::new(Alone { console: self, names }), listener).await;
     }
 }
 
 impl Shared {
-    /// The session of whoever asks. Who is not logged in may look at what needs no password.
+    /// Returns the request's session. Unauthenticated users get the anonymous one, if allowed.
     pub(crate) fn session(&self, request: &Request) -> Option<Arc<Session>> {
         let token = guard::cookie(request, &guard::cookie_name(request));
         let session = token.and_then(|token| self.sessions.get(token, Instant::now()));
         session.or_else(|| self.is_near(request).then(|| Arc::clone(&self.anonymous)))
     }
 
-    /// Whether the sender may look at a cluster without a password, as protected mode has it.
+    /// Whether the peer may access a cluster without a password, as in protected mode.
     pub(crate) fn is_near(&self, request: &Request) -> bool {
         self.open || request.peer.is_loopback()
     }
 
-    /// The user as whom whoever knows this token may come in.
+    /// Returns the login link's credentials if the token matches.
     pub(crate) fn enter(&self, token: &str) -> Option<Credentials> {
         let (known, login) = self.entrance.as_ref()?;
-        // All of it is compared: how long that takes tells nothing of where the first difference is.
+        // Constant-time comparison.
         let differs = known.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
         (known.len() == token.len() && differs == 0).then(|| login.clone())
     }
 
-    /// The session of all who are not logged in.
+    /// The shared anonymous session.
     pub(crate) fn anonymous(&self) -> Arc<Session> {
         Arc::clone(&self.anonymous)
     }
 
-    /// Whether this is the session of all who are not logged in.
+    /// Whether this is the shared anonymous session.
     pub(crate) fn is_anonymous(&self, session: &Arc<Session>) -> bool {
         Arc::ptr_eq(session, &self.anonymous)
     }
 
-    /// Nodes that were there a moment ago.
+    /// Recently seen nodes.
     pub(crate) fn known(&self) -> Vec<Address> {
         self.known.lock().expect("no holder of this lock panics").clone()
     }
 
-    /// The nodes to which the options lead.
+    /// Resolves the seeds to data nodes.
     pub(crate) async fn seeds(&self) -> Vec<Address> {
         let mut all: Vec<Address> = Vec::new();
         let seeds = self.seeds.lock().expect("no holder of this lock panics").clone();
@@ -174,12 +176,13 @@ impl Shared {
         all
     }
 
-    /// The nodes that a sentinel knows; a node itself.
+    /// Resolves a seed: a sentinel to its nodes, a node to itself.
     async fn behind(&self, seed: &Address) -> Vec<Address> {
         let itself = vec![seed.clone()];
         let Ok(mut link) = self.security.connect(seed).await else { return itself };
         if !self.sentinel_password.is_empty() {
-            // Nodes do not know it, and are asked again as somebody else.
+            // Data nodes reject this password; they are contacted again with the user's
+            // credentials.
             let _ = link.log_in(b"", &self.sentinel_password).await;
         }
         let Ok(reply) = link.ask(&["SENTINEL", "SLOTWARD-STATUS"]).await else { return itself };
@@ -204,7 +207,7 @@ impl Shared {
         masters.iter().filter_map(address).take(CANDIDATES_MAX).collect()
     }
 
-    /// Keeps in mind who may be asked next time.
+    /// Remembers the nodes to try next time.
     pub(crate) fn remember(&self, first: &Address, cluster: &Cluster) {
         let others = cluster.nodes.iter().filter(|node| node.is_online && node.address != *first);
         let others = others.map(|node| node.address.clone()).take(CANDIDATES_MAX);
@@ -213,7 +216,7 @@ impl Shared {
     }
 }
 
-/// The console on a port of its own.
+/// The console on its own port.
 struct Alone {
     console: Console,
     names: Vec<String>,
@@ -245,7 +248,7 @@ impl Site for Alone {
         slotward_http::Security { tls: None, plain: true }
     }
 
-    /// Those who are not logged in are judged later.
+    /// Unauthenticated clients are checked later, per request.
     fn lets_in(&self, _: IpAddr) -> bool {
         true
     }
@@ -254,13 +257,13 @@ impl Site for Alone {
         self.names.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
-    /// Nothing here is for readers of `INFO`.
+    /// No route here uses `INFO`-level authorisation.
     fn admit(&self, _: &Request) -> Result<(), Refusal> {
         Err(Refusal::Forbidden("nothing is here"))
     }
 }
 
-/// Who a session logs in as.
+/// Builds a session's credentials. An empty user name means `default`.
 pub(crate) fn credentials(user: Vec<u8>, password: Vec<u8>) -> Credentials {
     let user = if user.is_empty() { b"default".to_vec() } else { user };
     Credentials { user, password }

@@ -1,35 +1,35 @@
-//! Why something was not done, and how the page is told.
+//! API errors and their HTTP responses.
 
 use std::io;
 
 use serde_json::{Value as Json, json};
 use slotward_http::{Response, Status};
 
-/// Why something was not done.
+/// An API error.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// Nobody is logged in, or the password is not valid any more.
+    /// Not logged in, or the password is no longer valid.
     LogIn(String),
-    /// This session, or its user, may not do it.
+    /// The session or its user lacks permission.
     Forbidden(String),
-    /// This session only reads.
+    /// The session is read-only.
     ReadOnly(String),
-    /// What was asked for makes no sense.
+    /// The request is invalid.
     Bad(String),
-    /// There is no such thing.
+    /// The resource does not exist.
     Absent(String),
-    /// It would change much, and nobody has said that this is wanted; with what it would do.
+    /// A dangerous command needs confirmation. Holds a description of its effect.
     Unconfirmed(String),
-    /// So many seconds have to pass first.
+    /// Rate-limited for this many seconds.
     Wait(u64),
-    /// A node does not answer, or answers with an error.
+    /// A node is unreachable or returned an error.
     Node(String),
-    /// Everything there is to say.
+    /// An error response from the HTTP layer.
     Http(Box<Response>),
 }
 
 impl Fault {
-    /// What a node says in place of an answer.
+    /// Converts a node's error reply.
     pub(crate) fn of_reply(text: String) -> Fault {
         match text.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS") => Fault::LogIn(text),
@@ -38,7 +38,7 @@ impl Fault {
         }
     }
 
-    /// The reason in words.
+    /// The error message.
     pub(crate) fn text(&self) -> String {
         match self {
             Fault::LogIn(text)
@@ -49,13 +49,13 @@ impl Fault {
             | Fault::Node(text) => text.clone(),
             Fault::Unconfirmed(what) => format!("confirm this first: {what}"),
             Fault::Wait(seconds) => {
-                format!("too many wrong log-ins: try again in {seconds} seconds")
+                format!("too many failed logins: try again in {seconds} seconds")
             }
             Fault::Http(response) => String::from_utf8_lossy(&response.body).trim().to_owned(),
         }
     }
 
-    /// The answer for the page.
+    /// Converts the error to an HTTP response.
     pub(crate) fn answer(self) -> Response {
         let mut body = json!({"error": self.text()});
         let status = match &self {
@@ -86,14 +86,14 @@ impl Fault {
 impl From<io::Error> for Fault {
     fn from(error: io::Error) -> Fault {
         match error.kind() {
-            io::ErrorKind::TimedOut => Fault::Node("no answer in time".to_owned()),
+            io::ErrorKind::TimedOut => Fault::Node("timed out".to_owned()),
             io::ErrorKind::UnexpectedEof => Fault::Node("the connection was closed".to_owned()),
             _ => Fault::Node(error.to_string()),
         }
     }
 }
 
-/// An answer that the page reads.
+/// Builds a JSON response.
 pub(crate) fn answer(body: &Json) -> Response {
     Response::ok("application/json", body.to_string())
 }

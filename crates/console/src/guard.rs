@@ -1,23 +1,24 @@
-//! Where a request comes from: our own page, or somebody else's that a visitor has open, too.
+//! CSRF protection, the content security policy and cookies.
 //!
-//! Host names are checked before (`slotward_http`), so a foreign page cannot pretend to be ours.
+//! `slotward_http` checks host names first, so another site cannot pose as the console.
 
 use slotward_http::{Method, Request};
 use slotward_types::host_port;
 
 use crate::fault::Fault;
 
-/// What the page may do: nothing but what it came with. No script that a key's name carries into it runs.
+/// The content security policy. Only the page's own resources load, so a script injected through a
+/// key name cannot run.
 pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
      require-trusted-types-for 'script'; trusted-types lit-html";
 
-/// Refuses what another site has sent, and changes of which nobody knows where they come from.
+/// Rejects cross-site requests, and `POST` requests of unknown origin.
 pub(crate) fn check(request: &Request) -> Result<(), Fault> {
     let site = request.header("sec-fetch-site");
     let is_post = request.method == Method::POST;
     let from_page = match (site, request.header("origin")) {
-        // Typed into the browser, or asked by a program that is none.
+        // Direct navigation, or a non-browser client.
         (None | Some("none"), None) => !is_post,
         (None, Some(origin)) => is_same(origin, request.header("host")),
         (Some(site), _) => site == "same-origin",
@@ -29,24 +30,24 @@ pub(crate) fn check(request: &Request) -> Result<(), Fault> {
     }
     let kind = request.header("content-type").unwrap_or_default();
     if is_post && kind.split(';').next() != Some("application/json") {
-        // Forms, which any site may send, have other types.
+        // Any site can submit a form, but not with this content type.
         return Err(Fault::Bad("the body has to be application/json".to_owned()));
     }
     Ok(())
 }
 
-/// Whether an origin, `https://name:port`, is at this host.
+/// Whether an origin, `https://name:port`, matches this host.
 fn is_same(origin: &str, host: Option<&str>) -> bool {
     let place = origin.split_once("://").map(|(_, place)| place);
     place.is_some_and(|place| host.is_some_and(|host| place.eq_ignore_ascii_case(host)))
 }
 
-/// Whether the browser speaks TLS, with us or with a proxy before us.
+/// Whether the browser uses TLS, directly or to a reverse proxy.
 pub(crate) fn is_secured(request: &Request) -> bool {
     request.secured || request.header("origin").is_some_and(|it| it.starts_with("https://"))
 }
 
-/// The name of the cookie. Browsers give cookies of one port to the others of a host, so each port has its own.
+/// The cookie's name. It includes the port, because browsers share cookies across a host's ports.
 pub(crate) fn cookie_name(request: &Request) -> String {
     let host = request.header("host").unwrap_or_default();
     let port = host_port::port(host)

@@ -1,19 +1,19 @@
-//! Wrong log-ins in a row, and how long whoever sends them has to wait.
+//! Login throttling: exponential backoff after consecutive failures.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// So many may be wrong before anybody has to wait.
+/// Number of failures allowed before throttling starts.
 const FREE: u32 = 3;
-/// The longest wait.
+/// Maximum backoff.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// After so long without an attempt all is forgotten.
+/// Idle time after which a sender's failures are forgotten.
 const MEMORY: Duration = Duration::from_secs(900);
-/// So many senders are remembered. When there are more, the one goes that was quiet for longest.
+/// Maximum number of senders tracked. The least recently active one is evicted.
 const SENDERS_MAX: usize = 4096;
 
-/// Who has guessed how often.
+/// Failed logins by sender.
 #[derive(Debug, Default)]
 pub(crate) struct Guesses(HashMap<IpAddr, Guess>);
 
@@ -24,10 +24,11 @@ struct Guess {
 }
 
 impl Guesses {
-    /// Counts an attempt as wrong until [`Guesses::right`] says otherwise: else many at once would be free.
+    /// Counts an attempt as failed until [`LoginThrottle::reset`] is called, so that concurrent
+    /// attempts cannot bypass the limit.
     ///
     /// # Errors
-    /// How long to wait, if it comes too early.
+    /// Returns the remaining backoff if the attempt is too early.
     pub(crate) fn attempt(&mut self, from: IpAddr, now: Instant) -> Result<(), Duration> {
         let from = sender(from);
         let known = self.0.get(&from).filter(|guess| now - guess.last < MEMORY);
@@ -46,13 +47,13 @@ impl Guesses {
         Ok(())
     }
 
-    /// The attempt was no guess.
+    /// Clears a sender's failures after a successful login.
     pub(crate) fn right(&mut self, from: IpAddr) {
         self.0.remove(&sender(from));
     }
 }
 
-/// How long to wait after so many wrong ones.
+/// The backoff after this many failures.
 fn wait(wrong: u32) -> Duration {
     match wrong.checked_sub(FREE) {
         None => Duration::ZERO,
@@ -60,7 +61,7 @@ fn wait(wrong: u32) -> Duration {
     }
 }
 
-/// A customer of IPv6 has a whole network.
+/// Groups IPv6 addresses by /64, since one subscriber owns a whole prefix.
 fn sender(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,

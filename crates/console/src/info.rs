@@ -1,4 +1,4 @@
-//! What `INFO` says.
+//! Parser for `INFO`.
 
 use slotward_resp::info::{field, fields, subfield};
 
@@ -12,7 +12,7 @@ impl Info {
         field(&self.0, name)
     }
 
-    /// A field that is a number.
+    /// A numeric field.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }

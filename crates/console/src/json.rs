@@ -5,9 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
 use slotward_resp::Value;
 
-/// Of longer replies only so many bytes are shown.
+/// Replies are truncated to this many bytes.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
-/// Up to here a number in a browser is exact.
+/// The limit up to which JavaScript numbers represent integers exactly.
 const EXACT_MAX: u64 = 1 << 53;
 
 /// A string if these bytes are UTF-8, else `{"base64": …}`.
@@ -18,7 +18,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Json {
     }
 }
 
-/// The bytes that either form stands for. A number stands for its digits.
+/// Decodes either form to bytes. A number yields its digits.
 pub(crate) fn to_bytes(json: &Json) -> Option<Vec<u8>> {
     match json {
         Json::String(text) => Some(text.clone().into_bytes()),
@@ -30,7 +30,8 @@ pub(crate) fn to_bytes(json: &Json) -> Option<Vec<u8>> {
     }
 }
 
-/// A reply. Of a long one the beginning is shown, with how long it is: `{"cut": BYTES, "value": …}`.
+/// Converts a reply. A long one is truncated and wrapped with its size:
+/// `{"cut": BYTES, "value": …}`.
 pub(crate) fn reply(value: &Value) -> Json {
     let total = weight(value);
     let mut room = if total <= SHOWN_BYTES_MAX { usize::MAX } else { SHOWN_BYTES_MAX };
@@ -38,9 +39,9 @@ pub(crate) fn reply(value: &Value) -> Json {
     if total <= SHOWN_BYTES_MAX { shown } else { json!({"cut": total, "value": shown}) }
 }
 
-/// About how many bytes the reply takes.
+/// The reply's approximate size in bytes.
 fn weight(value: &Value) -> usize {
-    /// What a value takes beside its text.
+    /// Overhead per value.
     const EACH: usize = 8;
     let inner = match value {
         Value::Simple(text) | Value::Error(text) => text.len(),
@@ -54,7 +55,7 @@ fn weight(value: &Value) -> usize {
     EACH + inner
 }
 
-/// The reply, as far as there is room.
+/// Converts a reply until the byte budget is used up.
 fn shown(value: &Value, room: &mut usize) -> Json {
     let list = |items: &[Value], room: &mut usize| -> Vec<Json> {
         let mut all = Vec::new();
@@ -100,7 +101,7 @@ fn shown(value: &Value, room: &mut usize) -> Json {
     }
 }
 
-/// The first bytes, without a part of a letter at their end.
+/// Truncates to at most `count` bytes, at a UTF-8 character boundary.
 fn cut_text(bytes: &[u8], count: usize) -> &[u8] {
     let is_inside = |at: usize| bytes.get(at).is_some_and(|byte| byte & 0xC0 == 0x80);
     let whole = (count.saturating_sub(3)..=count).rev().find(|at| !is_inside(*at));

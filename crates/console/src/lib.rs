@@ -1,11 +1,12 @@
-//! The console: a page in a browser that shows a cluster and changes it.
+//! The console: a web UI for monitoring and managing a cluster.
 //!
-//! Owns the page's files, the interface that they use (`api`), log-ins and the rules of safety. It is a client of RESP
-//! like any other and adds no second way to the data: whoever is logged in as a user of the ACL may do here what that
-//! user may do. So it shows Redis and Valkey, too.
+//! Owns the web assets, their HTTP API (`api`), logins and the security rules. It is an ordinary
+//! RESP client with no privileged access to the data: a session has exactly the permissions of its
+//! ACL user. It therefore also works with Redis and Valkey.
 //!
-//! **Invariants:** the browser names nodes by their ids, and nobody but nodes of the cluster is ever connected to. A
-//! session that only reads sends nothing that the servers' own command table does not call a read.
+//! **Invariants:** the browser refers to nodes by ID, and the console connects only to nodes of the
+//! cluster. A read-only session sends only commands that the servers' command table marks as reads,
+//! or that are on the introspection allowlist.
 
 mod api;
 mod cluster;

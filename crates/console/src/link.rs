@@ -1,4 +1,4 @@
-//! Connections to nodes, made as a user.
+//! Authenticated connections to nodes.
 
 use std::fmt;
 use std::io;
@@ -17,25 +17,25 @@ use crate::fault::Fault;
 /// A connection to a node.
 pub(crate) type NodeClient = RespClient<Wire>;
 
-/// How long making a connection may take. Nodes that are gone are not waited for any longer.
+/// Connect timeout, which bounds the wait for dead nodes.
 const CONNECTING: Duration = Duration::from_millis(1500);
-/// How long a reply may take.
+/// Timeout for a reply.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
-/// The longest reply that is read. Some are much longer in memory than on the wire.
+/// Maximum reply size. Some replies are much larger in memory than on the wire.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
-/// How nodes are spoken to.
+/// Transport security for connections to nodes.
 #[derive(Debug, Clone)]
 pub enum Security {
-    /// In the clear.
+    /// Plaintext.
     Clear,
-    /// As a node or sentinel speaks to others.
+    /// TLS with a node's or sentinel's own configuration.
     Server(Arc<Tls>),
-    /// As the options of a command say.
+    /// TLS configured by command-line options.
     Tool(Tool),
 }
 
-/// Where a node serves.
+/// A node's client address.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Address {
     /// Name or address, without brackets.
@@ -45,7 +45,7 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Reads `HOST:PORT`.
+    /// Parses `HOST:PORT`.
     pub(crate) fn parse(text: &str) -> Option<Address> {
         host_port::parse(text).map(|(host, port)| Address { host: host.to_owned(), port })
     }
@@ -61,12 +61,12 @@ impl fmt::Display for Address {
 }
 
 impl Security {
-    /// Whether nodes are spoken to under TLS.
+    /// Whether connections use TLS.
     pub(crate) fn is_on(&self) -> bool {
         !matches!(self, Security::Clear)
     }
 
-    /// Connects to whoever is there.
+    /// Connects without authenticating.
     pub(crate) async fn connect(&self, address: &Address) -> io::Result<NodeClient> {
         let (host, port) = (&address.host, address.port);
         let connecting = async {
@@ -99,7 +99,7 @@ impl Security {
             Value::Error(text) if text.starts_with("WRONGPASS") || text.starts_with("NOAUTH") => {
                 return Err(Fault::LogIn(text));
             }
-            // Too old for it, or the user may not say it.
+            // The server is too old for `HELLO`, or the user lacks permission.
             Value::Error(_) => {}
             _ => return Ok(link),
         }

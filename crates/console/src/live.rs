@@ -1,4 +1,5 @@
-//! What all nodes do, second by second. One sampling serves all who look, and ends with the last of them.
+//! Per-second metrics of all nodes. One sampler serves all subscribers and stops with the last of
+//! them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -15,12 +16,12 @@ use crate::fault::Fault;
 use crate::info::Info;
 use crate::visitor::Visitor;
 
-/// How often nodes are asked.
+/// Sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// So many commands are shown of each node: those that took the most time lately.
+/// Maximum number of commands reported per node.
 const COMMANDS_MAX: usize = 20;
 
-/// Fields of `INFO` that only grow, by what the page calls their growth in a second.
+/// `INFO` counters, with the API name of their per-second rate.
 const GROWING: &[(&str, &str)] = &[
     ("ops", "total_commands_processed"),
     ("hits", "keyspace_hits"),
@@ -30,11 +31,11 @@ const GROWING: &[(&str, &str)] = &[
     ("evicted", "evicted_keys"),
     ("expired", "expired_keys"),
 ];
-/// Fields that are told as they are.
+/// `INFO` gauges, reported unchanged.
 const STANDING: &[(&str, &str)] =
     &[("memory", "used_memory"), ("rss", "used_memory_rss"), ("clients", "connected_clients")];
 
-/// The sampling, while there is one.
+/// The shared sampler.
 #[derive(Debug)]
 pub(crate) struct Live {
     last: watch::Sender<Arc<str>>,
@@ -47,16 +48,16 @@ impl Default for Live {
     }
 }
 
-/// What a node has said at some moment.
+/// A node's statistics at one instant.
 #[derive(Debug)]
 struct Sample {
     at: Instant,
     info: Info,
-    /// By command: how many calls took at most so many microseconds.
+    /// Cumulative histogram per command: upper latency bound in microseconds, and calls.
     latencies: HashMap<String, Vec<(u64, u64)>>,
 }
 
-/// What a command has cost so far.
+/// A command's cumulative calls and CPU time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Cost {
     calls: u64,
@@ -64,7 +65,8 @@ struct Cost {
 }
 
 impl Live {
-    /// What comes from now on. Whoever looks first lends its rights to the sampling; others have shown theirs.
+    /// Subscribes to future samples. The sampler runs as the first subscriber; the caller checks
+    /// the permissions of the others.
     pub(crate) fn watch(&self, visitor: &Visitor) -> watch::Receiver<Arc<str>> {
         let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
         let mut samples = self.last.subscribe();
@@ -76,7 +78,7 @@ impl Live {
         samples
     }
 
-    /// Whether the sampling may end, which it then has to.
+    /// Whether no subscribers are left. If so, the sampler must stop.
     fn is_over(&self) -> bool {
         let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
         *is_running = self.last.receiver_count() > 0;
@@ -84,10 +86,10 @@ impl Live {
     }
 }
 
-/// However the task ends, the next who looks begins another.
+/// Clears the running flag however the task ends, so that the next subscriber starts a new sampler.
 struct Running {
     visitor: Visitor,
-    /// Whether it has ended as it should, and another may have begun.
+    /// Whether it stopped normally, in which case another sampler may be running already.
     is_over: bool,
 }
 
@@ -110,7 +112,7 @@ async fn sample(visitor: Visitor) {
         let cluster = match visitor.cluster().await {
             Ok(cluster) => cluster,
             Err(Fault::LogIn(_) | Fault::Forbidden(_)) => {
-                // Those who go on looking begin another sampling, with their own rights.
+                // The remaining subscribers restart the sampler with their own permissions.
                 visitor.console.live.last.send_replace("".into());
                 return;
             }
@@ -169,7 +171,7 @@ impl Sample {
         Ok(Sample { at: Instant::now(), info, latencies })
     }
 
-    /// What each command has cost.
+    /// The cumulative cost of each command.
     fn costs(&self) -> BTreeMap<&str, Cost> {
         let stats = self.info.fields();
         let stats = stats.filter_map(|(name, value)| Some((name.strip_prefix("cmdstat_")?, value)));
@@ -179,7 +181,7 @@ impl Sample {
         stats.filter_map(|(name, value)| Some((name, cost(value)?))).collect()
     }
 
-    /// The commands that have taken the most time. Which are busy now shows in their differences.
+    /// The commands with the most cumulative CPU time. Their deltas show which are busy now.
     fn busiest(&self) -> Vec<String> {
         let mut costs: Vec<(&str, Cost)> = self.costs().into_iter().collect();
         costs.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.usec));
@@ -187,7 +189,7 @@ impl Sample {
         costs.into_iter().map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// What has happened since then, as of one second.
+    /// Returns per-second rates since `before`.
     fn since(&self, before: &Sample, node: &Node) -> Json {
         let seconds = (self.at - before.at).as_secs_f64().max(0.001);
         let rate = |growth: f64| (growth / seconds * 10.0).round() / 10.0;
@@ -240,7 +242,7 @@ impl Sample {
     }
 }
 
-/// Reads the reply to `LATENCY HISTOGRAM`.
+/// Parses the reply to `LATENCY HISTOGRAM`.
 fn histograms(told: &Value) -> HashMap<String, Vec<(u64, u64)>> {
     let number = |value: &Value| value.as_integer().and_then(|number| u64::try_from(number).ok());
     let of_command = |(name, told): (&Value, &Value)| {
@@ -255,7 +257,7 @@ fn histograms(told: &Value) -> HashMap<String, Vec<(u64, u64)>> {
     pairs(told).into_iter().filter_map(of_command).collect()
 }
 
-/// The pairs of a map, in either version of the protocol.
+/// The entries of a map, in RESP2 or RESP3.
 pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     match value {
         Value::Map(pairs) => pairs.iter().map(|(name, value)| (name, value)).collect(),
@@ -266,9 +268,9 @@ pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     }
 }
 
-/// In how many microseconds this share of the calls between two histograms was done.
+/// Returns the latency in microseconds at quantile `share` of the calls between two histograms.
 fn percentile(now: &[(u64, u64)], then: &[(u64, u64)], share: f64) -> Option<u64> {
-    // Buckets without calls of their own are left out, so the last one below counts.
+    // Empty buckets are omitted, so use the nearest lower one.
     let earlier = |up_to: u64| {
         let below = then.iter().take_while(|(bound, _)| *bound <= up_to);
         below.last().map_or(0, |(_, count)| *count)

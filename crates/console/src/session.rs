@@ -1,4 +1,4 @@
-//! Who is logged in. All of it is in memory only, and ends with the process.
+//! Login sessions. They are kept in memory only and do not survive a restart.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -12,29 +12,29 @@ use slotward_http::Credentials;
 use crate::cluster::Cluster;
 use crate::link::{Address, NodeClient};
 
-/// After so long without a request a session ends.
+/// Idle timeout of a session.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
-/// So many sessions at a time. When there are more, the one ends that was idle for longest.
+/// Maximum number of sessions. The least recently used one is evicted.
 const SESSIONS_MAX: usize = 1000;
-/// Connections that a session keeps for its next requests, and for how long.
+/// Size and idle timeout of a session's connection pool.
 const LINKS_MAX: usize = 128;
 const LINK_IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// Somebody who looks at the page.
+/// A browser session.
 pub(crate) struct Session {
-    /// Who it is; without one the user `default`, who needs no password.
+    /// Its credentials; `None` for the `default` user without a password.
     pub(crate) login: Option<Credentials>,
     may_change: AtomicBool,
     used: Mutex<Instant>,
     links: Mutex<Vec<(Address, NodeClient, Instant)>>,
-    /// What was last found out, and when. Whoever comes meanwhile waits and does not ask again.
+    /// The cached topology and its fetch time. The lock coalesces concurrent refreshes.
     pub(crate) cluster: tokio::sync::Mutex<Option<(Instant, Arc<Cluster>)>>,
-    /// How many keys there were in all, and when.
+    /// The cached total key count and its fetch time.
     pub(crate) size: tokio::sync::Mutex<Option<(Instant, u64)>>,
 }
 
 impl Session {
-    /// One that only reads.
+    /// Creates a read-only session.
     pub(crate) fn new(login: Option<Credentials>) -> Session {
         Session {
             login,
@@ -51,17 +51,17 @@ impl Session {
         self.login.as_ref().map_or(b"default", |login| &login.user)
     }
 
-    /// Whether nothing may be changed.
+    /// Whether the session is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         !self.may_change.load(Ordering::Relaxed)
     }
 
-    /// Takes back or gives the right to change something.
+    /// Switches read-only mode on or off.
     pub(crate) fn set_read_only(&self, holds: bool) {
         self.may_change.store(!holds, Ordering::Relaxed);
     }
 
-    /// A connection to this node that is kept.
+    /// Takes a pooled connection to this node.
     pub(crate) fn take_link(&self, to: &Address) -> Option<NodeClient> {
         let mut links = lock(&self.links);
         links.retain(|(.., since)| since.elapsed() < LINK_IDLE_MAX);
@@ -69,7 +69,7 @@ impl Session {
         Some(links.swap_remove(at).1)
     }
 
-    /// Keeps a connection on which all is as at its beginning.
+    /// Returns a connection to the pool. Its state must be unchanged.
     pub(crate) fn keep_link(&self, to: &Address, link: NodeClient) {
         let mut links = lock(&self.links);
         if links.len() >= LINKS_MAX {
@@ -79,12 +79,12 @@ impl Session {
     }
 }
 
-/// All sessions, by the token that the browser has.
+/// All sessions, by cookie token.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<HashMap<String, Arc<Session>>>);
 
 impl Sessions {
-    /// Begins a session and tells its token.
+    /// Registers a session and returns its token.
     pub(crate) fn begin(&self, session: Arc<Session>) -> io::Result<String> {
         let token = token()?;
         let mut all = lock(&self.0);
@@ -98,7 +98,7 @@ impl Sessions {
         Ok(token)
     }
 
-    /// The session with this token, if it has not ended.
+    /// Returns the session with this token, unless it has expired.
     pub(crate) fn get(&self, token: &str, now: Instant) -> Option<Arc<Session>> {
         let mut all = lock(&self.0);
         let session = Arc::clone(all.get(token)?);
@@ -118,7 +118,7 @@ impl Sessions {
     }
 }
 
-/// What nobody guesses.
+/// Generates an unguessable token.
 pub(crate) fn token() -> io::Result<String> {
     let mut token = String::new();
     for byte in slotward_system::random_bytes::<32>()? {

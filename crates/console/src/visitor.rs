@@ -1,4 +1,4 @@
-//! Asking the cluster as somebody who is logged in.
+//! A cluster client that acts as a session's user.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,25 +18,25 @@ use crate::info::Info;
 use crate::link::{Address, NodeClient, PATIENCE};
 use crate::session::Session;
 
-/// How long it counts what was found out of the cluster.
+/// TTL of the cached topology.
 const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
-/// So many nodes are asked at once.
+/// Maximum number of nodes queried concurrently.
 const AT_ONCE: usize = 64;
-/// How long each of many nodes is waited for.
+/// Per-node timeout in a fan-out.
 const EACH_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A session, and the cluster that it looks at.
+/// A session's client for the cluster.
 #[derive(Clone)]
 pub(crate) struct Visitor {
     pub(crate) console: Arc<Shared>,
     pub(crate) session: Arc<Session>,
 }
 
-/// What each of several nodes said.
+/// The per-node results of a fan-out.
 pub(crate) type Answers<T> = Vec<(Node, Result<T, Fault>)>;
 
 impl Visitor {
-    /// Connects to the first node that answers. Tells which.
+    /// Connects to the first reachable node and returns its address.
     pub(crate) async fn greet(&self) -> Result<Address, Fault> {
         let known = self.console.known();
         if !known.is_empty()
@@ -48,10 +48,10 @@ impl Visitor {
             Ok(address) => return Ok(address),
             Err(failures) => failures.join("; "),
         };
-        Err(Fault::Node(format!("no node of the cluster answers: {failures}")))
+        Err(Fault::Node(format!("no cluster node is reachable: {failures}")))
     }
 
-    /// The first of these that answers, or why none does.
+    /// Returns the first reachable address, or the errors of all.
     async fn first(&self, nodes: &[Address]) -> Result<Result<Address, Vec<String>>, Fault> {
         let mut failures = Vec::new();
         for address in nodes {
@@ -67,7 +67,7 @@ impl Visitor {
         Ok(Err(failures))
     }
 
-    /// The cluster, as it was a moment ago.
+    /// Returns the topology, briefly cached.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, Fault> {
         let mut known = self.session.cluster.lock().await;
         if let Some((_, cluster)) = known.as_ref().filter(|(at, _)| at.elapsed() < CLUSTER_AGE_MAX)
@@ -81,13 +81,13 @@ impl Visitor {
         Ok(cluster)
     }
 
-    /// The cluster, asked anew.
+    /// Returns the topology, bypassing the cache.
     pub(crate) async fn cluster_now(&self) -> Result<Arc<Cluster>, Fault> {
         *self.session.cluster.lock().await = None;
         self.cluster().await
     }
 
-    /// Asks a node for the others.
+    /// Fetches the topology from a node.
     async fn look(&self, address: &Address) -> Result<Cluster, Fault> {
         let secured = self.console.security.is_on();
         if let Value::Bulk(text) = self.reply(address, &["SLOTWARD", "STATUS"]).await? {
@@ -96,7 +96,7 @@ impl Visitor {
                 return Ok(cluster);
             }
         }
-        // Servers of others, nodes that decide for themselves, and those whose sentinels are gone.
+        // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         match self.reply(address, &["CLUSTER", "NODES"]).await? {
             Value::Error(text) if text.contains("cluster support disabled") => {}
             Value::Error(text) => return Err(Fault::of_reply(text)),
@@ -134,7 +134,7 @@ impl Visitor {
     /// A connection to this node.
     pub(crate) async fn link(&self, address: &Address) -> Result<NodeClient, Fault> {
         while let Some(link) = self.session.take_link(address) {
-            // Nothing is expected: whatever can be read is the end of the connection.
+            // No data is expected, so a readable socket means that the connection was closed.
             let mut byte = [0];
             let read = link.stream().socket().try_read(&mut byte);
             if read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock) {
@@ -144,7 +144,7 @@ impl Visitor {
         self.console.security.log_in(address, self.session.login.as_ref()).await
     }
 
-    /// Asks a node. An error is a reply.
+    /// Sends a command. An error reply is returned as a value.
     pub(crate) async fn reply<T: AsRef<[u8]>>(
         &self,
         address: &Address,
@@ -156,7 +156,7 @@ impl Visitor {
         Ok(reply)
     }
 
-    /// Asks a node. An error is an error.
+    /// Sends a command. An error reply becomes an `Err`.
     pub(crate) async fn ask<T: AsRef<[u8]>>(
         &self,
         node: &Node,
@@ -168,7 +168,7 @@ impl Visitor {
         }
     }
 
-    /// Sends commands together and tells their replies.
+    /// Pipelines commands and returns their replies.
     pub(crate) async fn pipeline(
         &self,
         address: &Address,
@@ -186,7 +186,7 @@ impl Visitor {
         Ok(replies)
     }
 
-    /// The same at the master that has a key.
+    /// Pipelines commands to the master that owns `key`.
     pub(crate) async fn pipeline_at(
         &self,
         key: &[u8],
@@ -202,15 +202,15 @@ impl Visitor {
             }
             cluster = self.cluster_now().await?;
         }
-        Err(Fault::Node("the key's slot is on its way: try again".to_owned()))
+        Err(Fault::Node("the key's slot is being moved: try again".to_owned()))
     }
 
-    /// What a node says of itself.
+    /// Fetches a section of a node's `INFO`.
     pub(crate) async fn info(&self, node: &Node, section: &str) -> Result<Info, Fault> {
         self.info_at(&node.address, section).await
     }
 
-    /// The same, of whoever is at this address.
+    /// Fetches a section of `INFO` by address.
     pub(crate) async fn info_at(&self, address: &Address, section: &str) -> Result<Info, Fault> {
         match self.reply(address, &["INFO", section]).await? {
             Value::Error(text) => Err(Fault::of_reply(text)),
@@ -218,7 +218,7 @@ impl Visitor {
         }
     }
 
-    /// Asks many nodes, some at a time, and waits for none of them long.
+    /// Queries many nodes, with bounded concurrency and a per-node timeout.
     pub(crate) async fn of_each<T, A, F>(&self, nodes: Vec<Node>, ask: F) -> Answers<T>
     where
         T: Send + 'static,
@@ -230,7 +230,7 @@ impl Visitor {
             let (room, asked) = (Arc::clone(&room), ask(self.clone(), node.clone()));
             asking.spawn(async move {
                 let _place = room.acquire().await;
-                let silent = || Fault::Node("no answer in time".to_owned());
+                let silent = || Fault::Node("timed out".to_owned());
                 let told = timeout(EACH_PATIENCE, asked).await;
                 (index, told.unwrap_or_else(|_| Err(silent())))
             });
@@ -242,7 +242,7 @@ impl Visitor {
 }
 
 impl Cluster {
-    /// The master that has a key.
+    /// The master that owns a key.
     pub(crate) fn owner(&self, key: &[u8]) -> Result<&Node, Fault> {
         let slot = slot_of(key).get();
         let shard = match self.mode {
@@ -250,7 +250,7 @@ impl Cluster {
             Mode::Group | Mode::Single => self.shards.first(),
         };
         let owner = shard.and_then(|shard| self.node(&shard.master));
-        owner.ok_or_else(|| Fault::Node(format!("nobody serves slot {slot}")))
+        owner.ok_or_else(|| Fault::Node(format!("no node serves slot {slot}")))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The entries of the sentinels' log: every one conditional, so that a decision taken on an old
-//! picture is refused when its turn comes (rule 3).
+//! Entries of the sentinels' log. Each is conditional, so a decision based on stale state is
+//! rejected when it is applied (rule 3).
 
 use std::collections::BTreeSet;
 
@@ -10,161 +10,162 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
-/// A change of the topology, as somebody wishes it.
+/// A proposed topology change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// A node is there: for the first time, in a new incarnation, or at a new address. A node of a
-    /// plain group becomes the group's master if it is the first, else its replica.
+    /// Registers a new node, incarnation or address. The first node of a plain group becomes its
+    /// master; later ones become replicas.
     Register(Registration),
-    /// `CLUSTER MEET` said to `by`: it and the node at that address belong to the cluster.
+    /// `CLUSTER MEET`: `by` and the node at the given address join the cluster.
     Meet {
-        /// Who was told.
+        /// The node that received the command.
         by: NodeId,
-        /// The address to meet…
+        /// The other node's host.
         host: String,
-        /// …and its client port.
+        /// The other node's client port.
         port: u16,
     },
-    /// `CLUSTER FORGET` said to `by`.
+    /// `CLUSTER FORGET`.
     Forget {
-        /// Who was told.
+        /// The node that received the command.
         by: NodeId,
-        /// Whom to forget.
+        /// The node to remove.
         node: NodeId,
     },
     /// `CLUSTER ADDSLOTS`, `ADDSLOTSRANGE`: the node's shard takes unowned slots; a node without a
     /// shard becomes the master of a new one.
     AddSlots {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
-        /// Which slots.
+        /// The slots to assign.
         slots: SlotRanges,
     },
     /// `CLUSTER DELSLOTS`, `DELSLOTSRANGE`, `FLUSHSLOTS`: the master gives up slots of its own.
     DelSlots {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
-        /// Which slots.
+        /// The slots to unassign.
         slots: SlotRanges,
     },
-    /// `CLUSTER SETSLOT … NODE`: slots have another master, who has got their keys one by one. Without
-    /// slots it only becomes the master of a shard, which has none yet.
+    /// `CLUSTER SETSLOT … NODE`: reassigns slots after a key-by-key migration. With no slots, only
+    /// makes the node the master of an empty shard.
     GiveSlots {
-        /// Who was told.
+        /// The node that received the command.
         by: Member,
-        /// Which slots.
+        /// The slots to reassign.
         slots: SlotRanges,
-        /// Whose they are from now on.
+        /// The new owner.
         to: NodeId,
     },
     /// `CLUSTER SET-CONFIG-EPOCH`.
     SetConfigEpoch {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
-        /// The epoch wished for.
+        /// The requested epoch.
         epoch: Epoch,
     },
     /// `CLUSTER BUMPEPOCH`: the shard's epoch becomes the highest, under the same master.
     BumpEpoch {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
     },
-    /// `CLUSTER REPLICATE`: the node becomes a replica in the shard of `master`. One that is master itself, without
-    /// slots, brings its replicas.
+    /// `CLUSTER REPLICATE`: the node becomes a replica in the shard of `master`. If it is a master
+    /// without slots, its replicas move with it.
     Replicate {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
-        /// Whom to replicate.
+        /// The master to replicate.
         master: NodeId,
     },
     /// `CLUSTER RESET`: the node leaves its shard (a shard whose master leaves is dissolved) and
     /// the cluster.
     Reset {
-        /// Who was told.
+        /// The node that received the command.
         node: Member,
     },
     /// The master of a new shard is about to accept the first write ever.
     Serve {
         /// The shard.
         shard: ShardId,
-        /// Its epoch, as the master believes.
+        /// The shard's expected epoch.
         epoch: Epoch,
         /// The master.
         by: Member,
     },
-    /// The master changes who may be promoted.
+    /// The master updates the in-sync set.
     SetInSync {
         /// The shard.
         shard: ShardId,
-        /// Its epoch, as the master believes.
+        /// The shard's expected epoch.
         epoch: Epoch,
-        /// The set's version, as the master believes.
+        /// The set's expected version.
         version: u64,
         /// The master.
         by: Member,
-        /// The set wished for; includes the master.
+        /// The new set, including the master.
         members: BTreeSet<Member>,
     },
-    /// The shard's epoch becomes the next one, under this master.
+    /// Starts the shard's next epoch under the given master.
     Promote {
         /// The shard.
         shard: ShardId,
-        /// The epoch that ends, as the leader believes.
+        /// The shard's expected current epoch.
         epoch: Epoch,
-        /// The new master, or the same again.
+        /// The new master, which may be the current one.
         to: Member,
-        /// Why that is safe.
+        /// The reason the promotion is safe.
         basis: Basis,
-        /// Where the histories part, as the leader knows; none if the master stays, or if there is
+        /// The divergence point known to the leader; `None` if the master is unchanged or there is
         /// no history.
         cut: Option<Cut>,
     },
-    /// New times for everybody.
+    /// Changes the cluster-wide timing.
     SetTiming(Timing),
-    /// A replica that is being stopped: from here on nobody promotes it, and its master's lease does
-    /// not wait for it. Says so for itself; the master goes on needing its promises until it has
-    /// learned of this (rule 3).
+    /// A replica that is shutting down removes itself from the in-sync set: it can no longer be
+    /// promoted, and the master's lease stops depending on it. The master still requires its
+    /// promises until it learns of this entry (rule 3).
     StepBack {
         /// The replica.
         node: Member,
     },
-    /// A deposed master, in the run in which it was master, says where its history ended: nothing
-    /// was executed after that, and it is about to follow its successor.
+    /// A deposed master, still in the same incarnation, reports its final offset. It executed
+    /// nothing after that and is about to follow its successor.
     ReportEnd {
         /// The shard.
         shard: ShardId,
         /// The epoch that deposed it.
         epoch: Epoch,
-        /// Who speaks.
+        /// The deposed master.
         by: Member,
-        /// Where its history ended.
+        /// The end offset of its history.
         end: ReplOffset,
     },
-    /// What all nodes have alike becomes this, on every node before it serves what follows.
+    /// Replaces cluster-wide state. Every node applies it before acting on later entries.
     SetCommon {
-        /// What of it.
+        /// The kind of state.
         kind: CommonKind,
-        /// The version that this replaces, as the proposer believes.
+        /// The expected current version.
         version: u64,
-        /// All of it.
+        /// The complete new state.
         payload: Vec<u8>,
     },
-    /// Slots begin to move. The entry's place in the log gives the move its id.
+    /// Starts a slot move. Ids are assigned in log order.
     BeginMove {
-        /// Which slots.
+        /// The slots to move.
         slots: SlotRanges,
-        /// The shard that owns them…
+        /// The current owner.
         source: ShardId,
-        /// …in this epoch, as the proposer believes.
+        /// The source's expected epoch.
         source_epoch: Epoch,
-        /// The shard that is to own them…
+        /// The future owner.
         target: ShardId,
-        /// …in this epoch, as the proposer believes.
+        /// The target's expected epoch.
         target_epoch: Epoch,
     },
-    /// The target's master holds the slots, and whoever must: their owner changes (rule 11).
+    /// Transfers ownership, once the target's master and all required replicas hold the slots' data
+    /// (rule 11).
     CommitMove {
-        /// Exactly this move.
+        /// The move to commit.
         id: MoveId,
         /// The source's epoch, in which the copy was made.
         source_epoch: Epoch,
@@ -173,36 +174,36 @@ pub enum Entry {
         /// The target's master.
         by: Member,
     },
-    /// The slots stay where they are. Anybody may say so at any time before the commit: the source
-    /// that waited too long, the target that cannot hold them, an operator.
+    /// Leaves the slots with the source. May be proposed at any time before the commit: by the
+    /// source on timeout, by a target that cannot hold the data, or by an operator.
     CancelMove {
-        /// Exactly this move.
+        /// The move to cancel.
         id: MoveId,
     },
-    /// The sentinels are about to take over a group of plain nodes: from here on none of them changes its
-    /// master in another way, and its nodes may register.
+    /// Prepares to take over a group of plain nodes: from now on no sentinel changes its master
+    /// outside the log, and its nodes may register.
     Claim {
         /// The group's name.
         group: String,
     },
-    /// The log lets go of a group of plain nodes, which go on as plain servers, or of a claim.
+    /// Drops a claim, or stops managing a group of plain nodes, which continue as plain servers.
     Release {
         /// The group's name.
         group: String,
-        /// Its epoch, as the proposer believes; of no account for a claim.
+        /// The group's expected epoch; ignored for a claim.
         epoch: Epoch,
     },
     /// [`Entry::SetCommon`] as a delta: the new payload is the old one with its middle replaced.
     PatchCommon {
-        /// Which payload.
+        /// The kind of state.
         kind: CommonKind,
-        /// The version that this changes.
+        /// The expected current version.
         version: u64,
         /// Bytes kept at the start.
         prefix: u64,
         /// Bytes kept at the end.
         suffix: u64,
-        /// What stands between them from now on.
+        /// The new bytes between prefix and suffix.
         middle: Vec<u8>,
     },
     /// `CLUSTER SETSLOT … MIGRATING|IMPORTING|STABLE`: the state belongs to the shard, so it survives a failover.
@@ -217,8 +218,8 @@ pub enum Entry {
 }
 
 impl Entry {
-    /// The version in an [`Entry::SetCommon`] that carries events for the cluster's history. No topology reaches it, so
-    /// sentinels that keep no history reject the entry and go on.
+    /// Marks an [`Entry::SetCommon`] as carrying cluster history events. No topology reaches this
+    /// version, so sentinels without history support reject the entry and continue.
     pub const HISTORY_VERSION: u64 = u64::MAX;
 
     /// The entry that adds events, a JSON array of [`crate::ClusterEvent`], to the cluster's history.
@@ -230,7 +231,7 @@ impl Entry {
         }
     }
 
-    /// What every sentinel has to support before this entry is appended.
+    /// The features that every sentinel must support before this entry is appended.
     pub fn needs(&self) -> Features {
         match self {
             Entry::Promote { basis: Basis::Forced, .. } => Features::FORCED_PROMOTION,
@@ -241,9 +242,10 @@ impl Entry {
         }
     }
 
-    /// The same change as a delta against `topology`, if it replaces a payload and most of that stays.
+    /// Converts a payload replacement into a delta against `topology`, if enough of the payload is
+    /// unchanged.
     pub fn as_delta(&self, topology: &Topology) -> Option<Entry> {
-        /// A shorter payload is not worth a delta.
+        /// Minimum number of unchanged bytes that makes a delta worthwhile.
         const KEPT_BYTES_MIN: usize = 1024;
         let Entry::SetCommon { kind, version, payload: new } = self else { return None };
         let old = Some(topology.common(*kind)).filter(|old| old.version == *version)?;
@@ -260,10 +262,10 @@ impl Entry {
     }
 }
 
-/// What a node says of itself when it registers.
+/// The information that a node sends when it registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// The node and its present run.
+    /// The node and its current incarnation.
     pub member: Member,
     /// Announced host.
     pub host: String,
@@ -271,20 +273,20 @@ pub struct Registration {
     pub port: u16,
     /// The port shown after `@`.
     pub cport: u16,
-    /// The port on which it speaks TLS; 0 if there is none.
+    /// The TLS port, or 0 if there is none.
     pub tls_port: u16,
-    /// What it was started as.
+    /// The mode that the node was started in.
     pub kind: NodeKind,
     /// Failure domain, may be empty.
     pub zone: String,
     /// As `replica-priority`; 0 is never promoted.
     pub priority: u32,
-    /// What clients are told beside the host and the ports, or in their place.
+    /// Client-facing addresses that supplement or override the host and ports.
     pub for_clients: ForClients,
 }
 
 impl Registration {
-    /// The node as it stands in the topology from then on; `known` is how it stood there before.
+    /// Builds the node's topology record. `known` is its previous record, if any.
     pub fn to_node(&self, known: Option<&Node>) -> Node {
         Node {
             id: self.member.node,
@@ -303,107 +305,109 @@ impl Registration {
     }
 }
 
-/// Why a promotion is safe: what the leader has made sure of before it proposes one.
+/// The reason a promotion is safe, verified by the leader before proposing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Basis {
-    /// A majority of sentinels revoked the epoch and their acknowledgements have run out. The
-    /// candidate waits out its own promises.
+    /// A majority of sentinels revoked the epoch and their acknowledgements have expired. The
+    /// candidate waits for its own promises to expire.
     RanOut,
-    /// A majority of sentinels and the candidate saw the master's process end (the fast path).
+    /// A majority of sentinels and the candidate saw the master's process exit (the fast path).
     Gone,
-    /// The master itself promised the next epoch before it answered.
+    /// The master itself promised the next epoch before it replied.
     Consent,
-    /// The same run of the same master goes on.
+    /// The same incarnation of the master continues.
     Confirmed,
-    /// Every member of the set and the old master has restarted and answered: the longest history.
+    /// The old master and all in-sync members have restarted and replied; the longest history wins.
     AllRestarted,
     /// The shard has never served.
     NeverServed,
-    /// An operator, or `stale-replica-failover`, accepts the loss of what a member outside the in-sync set lacks.
+    /// An operator, or `stale-replica-failover`, accepts the data loss of promoting a member
+    /// outside the in-sync set.
     Forced,
 }
 
 impl Basis {
-    /// Whether the in-sync set starts over with the new master: no other member is known to hold what it holds.
+    /// Whether the in-sync set is reset to just the new master, because no other member is known to
+    /// have its data.
     pub fn resets_in_sync_set(self) -> bool {
         matches!(self, Basis::AllRestarted | Basis::NeverServed | Basis::Forced)
     }
-    /// Whether the candidate may forget the promises it made to the master of the epoch that ends
-    /// (never older ones: rule 6).
+    /// Whether the candidate may ignore its promises to the outgoing epoch's master (never older
+    /// promises: rule 6).
     pub fn waives_promises(self) -> bool {
         matches!(self, Basis::Gone | Basis::Consent)
     }
 }
 
-/// What an applied entry changed, for those who announce it.
+/// A change made by an applied entry, used for notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// A node registered, restarted or moved.
     Node(NodeId),
-    /// A node is gone from the topology.
+    /// A node was removed from the topology.
     NodeForgotten(NodeId),
-    /// A shard came to be.
+    /// A shard was created.
     ShardCreated(ShardId),
-    /// A shard is gone.
+    /// A shard was removed.
     ShardDissolved(ShardId),
-    /// A shard has other slots.
+    /// A shard's slots changed.
     Slots(ShardId),
-    /// A shard has other members.
+    /// A shard's members changed.
     Members(ShardId),
-    /// A shard has another in-sync set.
+    /// A shard's in-sync set changed.
     InSync(ShardId),
-    /// A shard has a new epoch, and perhaps another master.
+    /// A shard has a new epoch, and possibly a new master.
     Epoch {
         /// The shard.
         shard: ShardId,
-        /// Who was master.
+        /// The old master.
         from: Member,
-        /// Who is.
+        /// The new master.
         to: Member,
-        /// From which epoch on.
+        /// The new epoch.
         epoch: Epoch,
     },
-    /// More is known of what a change of master left behind.
+    /// A takeover's data loss record was updated.
     Takeover {
         /// The shard.
         shard: ShardId,
-        /// The epoch that the change began.
+        /// The takeover's epoch.
         epoch: Epoch,
     },
     /// A shard is about to serve for the first time.
     Served(ShardId),
-    /// Other times.
+    /// The timing changed.
     Timing,
-    /// Something that all nodes have alike.
+    /// Cluster-wide state changed.
     Common(CommonKind),
-    /// Slots begin to move.
+    /// A slot move started.
     MoveBegun(MoveId),
-    /// They have another owner.
+    /// A slot move was committed.
     MoveCommitted(MoveId),
-    /// They stay.
+    /// A slot move was cancelled.
     MoveCancelled(MoveId),
     /// A group of plain nodes is claimed or released.
     Group(String),
 }
 
-/// Why an entry was not applied. The text is what a client is answered.
+/// The reason an entry was rejected. The message is the error reply to the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    /// The epoch has moved on since the decision.
-    #[error("ERR the shard is in epoch {0}, not in the one this was decided in")]
+    /// The epoch changed after the entry was proposed.
+    #[error("ERR the shard is in epoch {0}, not the expected one")]
     StaleEpoch(Epoch),
-    /// The in-sync set has moved on since the decision.
-    #[error("ERR the in-sync set has version {0}, not the one this was decided on")]
+    /// The in-sync set changed after the entry was proposed.
+    #[error("ERR the in-sync set has version {0}, not the expected one")]
     StaleVersion(u64),
-    /// The proposer is not the run of the node that the topology knows.
-    #[error("ERR this run of the node is not the registered one")]
+    /// The proposer is not the node's registered incarnation.
+    #[error("ERR this incarnation of the node is not registered")]
     StaleIncarnation,
-    /// What all nodes have alike has changed since the decision.
-    #[error("ERR the {kind} have version {version}, not the one this was decided on")]
+    /// The cluster-wide state changed after the entry was proposed.
+    #[error("ERR the {kind} have version {version}, not the expected one")]
     StaleCommon {
-        /// What of it.
+        /// The kind of state.
         kind: CommonKind,
-        /// Its version.
+        /// The current version.
         version: u64,
     },
     /// Only the shard's master may do that.
@@ -418,30 +422,30 @@ pub enum Rejected {
     /// No such node.
     #[error("ERR Unknown node {0}")]
     UnknownNode(NodeId),
-    /// Nobody registered that address.
+    /// No node is registered at that address.
     #[error(
         "ERR No node at {host}:{port} has registered with the sentinels; start it with the same \
          sentinels"
     )]
     UnknownAddress {
-        /// The host asked for.
+        /// The requested host.
         host: String,
-        /// The port asked for.
+        /// The requested port.
         port: u16,
     },
     /// The slot has an owner.
     #[error("ERR Slot {0} is already busy")]
     SlotBusy(u16),
-    /// The slot is not the proposer's to give up.
+    /// The proposer does not own the slot.
     #[error("ERR Slot {0} is already unassigned")]
     SlotUnassigned(u16),
-    /// Anything else, in the words for the client.
+    /// Any other reason, as a message for the client.
     #[error("ERR {0}")]
     Refused(String),
-    /// The slot is on its way to another shard.
+    /// The slot is being moved to another shard.
     #[error("ERR Slot {0} is being moved")]
     SlotMoving(u16),
-    /// That move is not running: it was settled, or never begun.
+    /// The move has finished or was never started.
     #[error("ERR slot move {0} is not running")]
     UnknownMove(MoveId),
 }

@@ -1,29 +1,31 @@
-//! Who is master: detection, leases, the choice of a successor, and the topology's state machine.
+//! The failover protocol: failure detection, leases, successor selection and the topology state
+//! machine.
 //!
-//! Three machines without I/O, clocks or randomness of their own:
+//! Three state machines, free of I/O, clocks and randomness:
 //! - [`apply`]: the entries of the sentinels' log, each conditional;
 //! - [`NodeMachine`]: a data node's role, epoch, lease and promises;
-//! - [`SentinelMachine`]: a sentinel's picture of the nodes, its revocations and, on the leader of
-//!   the Raft group, the failovers.
+//! - [`SentinelMachine`]: a sentinel's view of the nodes, its revocations and, on the Raft leader,
+//!   the failovers.
 //!
 //! Each rule of the failover protocol is enforced in one place and asserted in release builds:
 //! conditional entries in `state` (3, 4, 5, 7), acknowledgements in `SentinelMachine::acknowledge`
 //! (1, 2, 4), promises in `NodeMachine::on_lease_ping` and `promises_end` (2, 6), leases in
-//! `node/master.rs` (2, 3, 8), the durable epoch in `NodeMachine::raise` and `settle` (1, 7), the
-//! choice in `sentinel/leader.rs` (4, 5). Rules 9 and 10 are the data plane's, which is given the
-//! epoch of every order and the end of every lease.
+//! `node/master.rs` (2, 3, 8), the durable epoch in `NodeMachine::raise` and `settle` (1, 7),
+//! candidate selection in `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10,
+//! using the epoch of every order and the expiry time of every lease.
 //!
-//! # What is said when
+//! # Message flow
 //!
-//! A shard is in epoch *e*, M its master, R a replica, L the sentinel that leads, S every sentinel.
-//! In peace: M and R send [`Heartbeat`]s to every S, which answers [`Ack`] (a lease, for M). On the
-//! replication stream M sends [`LeasePing`], R answers [`LeaseAck`], which is also a promise. M
-//! proposes [`Entry::SetInSync`] as replicas come and go, and [`Entry::Serve`] before it accepts
-//! the first write ever.
+//! A shard is in epoch *e*. M is its master, R a replica, L the sentinel leader, S any sentinel. In
+//! steady state, M and R send [`Heartbeat`]s to every S, which replies with [`Ack`] (a lease, for
+//! M). On the replication stream M sends [`LeasePing`] and R replies with [`LeaseAck`], which is
+//! also a promise. M proposes [`Entry::SetInSync`] as replicas join and leave, and [`Entry::Serve`]
+//! before the shard's first write.
 //!
-//! **Fast failover** (the process of M ended, so that the kernel closed its streams):
-//! 1. S: [`SentinelEvent::StreamClosed`] → `Probe`; nobody takes it for `reconnect_wait` → revoke *e*,
-//!    `Persist`, then [`Vote`] `gone` to all S. R likewise: `LinkDown { closed }` → `ProbeMaster`.
+//! **Fast failover** (M's process exited, so the kernel closed its streams):
+//! 1. S: [`SentinelEvent::StreamClosed`] → `Probe`; connections are refused for `reconnect_wait` →
+//!    revoke *e*, `Persist`, then [`Vote`] `gone` to all S. R likewise: `LinkDown { closed }` →
+//!    `ProbeMaster`.
 //! 2. L, with votes of a majority: [`Prepare`] *e+1* to every member.
 //! 3. R: `Halt` and `Persist` the promise, then [`Prepared`] `master_gone` with its history.
 //! 4. L chooses, `Propose` [`Entry::Promote`] with [`Basis::Gone`].
@@ -31,33 +33,36 @@
 //! 6. R: `Persist` *e+1* if it had not, `BecomeMaster`, heartbeats in *e+1*, `AcceptWrites` with the
 //!    first acknowledgements; its promise to M is waived. The others `Follow`.
 //!
-//! **Ordinary failover** (M hangs or is cut off): 1. after `down_after` of silence; 4. when a majority
-//! of votes says `ack_left` 0, with [`Basis::RanOut`]; 6. R also waits its own promises out.
+//! **Ordinary failover** (M hangs or is partitioned): step 1 starts after `down_after` without a
+//! heartbeat; step 4 requires a majority of votes with `ack_left` 0, and uses [`Basis::RanOut`]; in
+//! step 6, R also waits for its own promises to expire.
 //!
-//! **Manual failover**: a [`FailoverRequest`] reaches L. Prepare to M, which refuses writes, `Halt`s and
-//! promises: its answer is the consent, and says how far it is. Prepare to R with `catch_up`: it
-//! promises once it has as much. L commits with [`Basis::Consent`]. If that fails, M is confirmed in
-//! *e+1*. `FORCE` skips M: L tells the sentinels to revoke, and waits acknowledgements out.
+//! **Manual failover**: a [`FailoverRequest`] reaches L. L sends a prepare to M, which refuses
+//! writes, `Halt`s and promises; its reply is the consent and carries its offset. L sends a prepare
+//! with `catch_up` to R, which promises once it has caught up. L commits with [`Basis::Consent`].
+//! If that fails, M is confirmed in *e+1*. `FORCE` skips M: L instructs the sentinels to revoke and
+//! waits for their acknowledgements to expire.
 //!
-//! **Graceful stop**: a master asks for a manual failover itself, and stops when the log has named
-//! another; its data plane holds clients meanwhile, answers what it executed, then gives its lease up.
-//! A replica steps back from the in-sync set first ([`Entry::StepBack`]).
+//! **Graceful shutdown**: a master requests a manual failover and exits once the log names a
+//! successor. Meanwhile its data plane pauses clients, sends the replies to executed commands, then
+//! gives up its lease. A replica leaves the in-sync set first ([`Entry::StepBack`]).
 //!
 //! **Loss report**: a promotion carries where the winner's history leaves the old master's
 //! ([`slotward_topology::Cut`]): exactly if the old master answered the prepare, else by its last
 //! heartbeat. A deposed master that follows in the same run proposes [`Entry::ReportEnd`] with the end
 //! of its history, which makes the record exact.
 //!
-//! **Restarted master**: a new incarnation opens a stream: as fast failover, without waiting. If all of
-//! the in-sync set has restarted, [`Basis::AllRestarted`] once all have answered.
+//! **Restarted master**: a stream from a new incarnation triggers a fast failover without the wait.
+//! If the whole in-sync set has restarted, [`Basis::AllRestarted`] applies once all members have
+//! replied.
 //!
-//! # What is on disk before what
+//! # Durability ordering
 //!
-//! The machines hold back what must wait: nothing that they emit needs to be ordered by a shell
-//! except that `Persist` is answered only when the file and its folder are synced. So a vote
-//! follows the revocation, a [`Prepared`] follows the promise, and acting in an epoch follows it too.
-//! Only the newest `Persist` counts: a shell may skip one that a later one has overtaken.
-//! Before a machine is made, a node has raised and synced its incarnation.
+//! The state machines delay any effect that depends on durable state. The I/O layer only has to
+//! acknowledge `Persist` after fsyncing the file and its directory. A vote therefore follows the
+//! durable revocation, and both a [`Prepared`] and any action in an epoch follow the durable
+//! promise. Only the newest `Persist` matters: the I/O layer may skip superseded ones. A node
+//! increments and fsyncs its incarnation before creating its state machine.
 //!
 //! The formats of the log and of the messages are owned by `sentinel` and `proto`; the `serde`
 //! derives here serve the former.
@@ -94,7 +99,8 @@ pub use sentinel::{
 };
 pub use state::apply;
 
-/// How long who acknowledges a lease of this length must wait: with the drift margin (rule 2).
+/// The time to wait after acknowledging a lease of this length, including the drift margin (rule
+/// 2).
 fn promise_for(
     timing: &slotward_topology::Timing,
     lease: slotward_types::Millis,

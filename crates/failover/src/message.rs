@@ -1,4 +1,4 @@
-//! What nodes and sentinels tell each other. How it travels is `proto`'s business.
+//! Messages between nodes and sentinels. `proto` defines the wire format.
 
 use std::sync::Arc;
 
@@ -6,193 +6,194 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{Features, Health, Member, ShardId, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
-/// A sentinel: its number in the Raft group.
+/// A sentinel's id in the Raft group.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct SentinelId(pub u64);
 
-/// What a node does at present.
+/// A node's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRole {
-    /// It is in no shard.
+    /// Not in a shard.
     Unassigned,
-    /// It is the master of its shard in the epoch it says, lease or not.
+    /// Master of its shard in the reported epoch, with or without a lease.
     Master,
-    /// It follows its master, or tries to.
+    /// Replicating from its master, or trying to connect.
     Replica,
-    /// It has promised a newer epoch (or has restarted as master) and waits for a verdict.
+    /// Waiting for the failover's outcome after promising a newer epoch or restarting as master.
     Halted,
 }
 
-/// How a replica's link to its master is.
+/// The state of a replica's link to its master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkState {
-    /// There is none to have.
+    /// The node has no master.
     None,
     /// Not connected.
     Down,
-    /// In a full synchronisation.
+    /// A full sync is in progress.
     Syncing,
-    /// Following.
+    /// Replicating.
     Up,
-    /// The master's process is known to have ended.
+    /// The master's process is known to have exited.
     Gone,
 }
 
-/// How far a node's history goes: ordered by the epoch of its last entry, then by its offset
-/// (rule 5).
+/// A node's replication position, ordered by the epoch of its last entry, then by offset (rule 5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct History {
     /// The newest epoch whose master's history this is a prefix of.
     pub epoch: Epoch,
-    /// How far.
+    /// The replication offset.
     pub offset: ReplOffset,
 }
 
-/// What a node tells every sentinel, every heartbeat interval.
+/// The status that a node sends to every sentinel once per heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who.
+    /// The sender.
     pub from: Member,
-    /// Raised by one with every heartbeat of this run.
+    /// Sequence number within this incarnation.
     pub seq: u64,
-    /// The shard it thinks it is in.
+    /// The sender's shard, according to its own topology.
     pub shard: Option<ShardId>,
     /// The epoch it acts in.
     pub epoch: Epoch,
     /// The highest epoch it has promised or seen.
     pub promised: Epoch,
-    /// What it does.
+    /// Its role.
     pub role: NodeRole,
     /// Its replication id.
     pub repl_id: ReplId,
-    /// How far its history goes.
+    /// Its replication position.
     pub history: History,
-    /// Where the last command about data ends in it.
+    /// The end offset of the last data command in its log.
     pub written: ReplOffset,
-    /// Its link to its master.
+    /// The state of its replication link.
     pub link: LinkState,
-    /// The lease it counts on if this is acknowledged.
+    /// The lease duration that it assumes if this heartbeat is acknowledged.
     pub lease: Millis,
     /// Whether it accepts writes at this moment.
     pub serving: bool,
-    /// The version of the topology it has.
+    /// Its topology version.
     pub topology: u64,
-    /// What its version supports.
+    /// The features it supports.
     pub features: Features,
     /// `stale-replica-failover`: it may be promoted from outside the in-sync set.
     pub stale_failover: bool,
-    /// How many rollback files it keeps.
+    /// The number of rollback files it has.
     pub rollback_files: u32,
     /// Whether it ignores the sentinels' topology because it knows a newer one.
     pub ahead: bool,
 }
 
-/// A node to a sentinel, on its stream.
+/// A message from a node to a sentinel, on the node's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToSentinel {
-    /// It lives.
+    /// A periodic heartbeat.
     Heartbeat(Heartbeat),
-    /// Its answer to [`ToNode::Prepare`].
+    /// The reply to [`ToNode::Prepare`].
     Prepared(Prepared),
-    /// `CLUSTER FAILOVER` was said to it, or it is being stopped.
+    /// The node received `CLUSTER FAILOVER` or is shutting down.
     Failover(FailoverRequest),
 }
 
-/// A sentinel to a node, on the node's stream.
+/// A message from a sentinel to a node, on the node's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToNode {
-    /// A heartbeat arrived.
+    /// Acknowledges a heartbeat.
     Ack(Ack),
     /// A newer topology.
     Topology(Arc<Topology>),
-    /// What the sentinel sees of the nodes, for `CLUSTER NODES` and the like.
+    /// The sentinel's view of node health, for `CLUSTER NODES` and similar commands.
     Health(Arc<Health>),
     /// Promise an epoch.
     Prepare(Prepare),
 }
 
-/// The answer to a heartbeat.
+/// The reply to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// Which sentinel.
+    /// The sender.
     pub sentinel: SentinelId,
-    /// How many sentinels the group has, as far as this one knows.
+    /// The number of voters known to the sender.
     pub voters: u32,
-    /// Which run's…
+    /// The incarnation that sent the heartbeat.
     pub incarnation: Incarnation,
-    /// …which heartbeat.
+    /// The heartbeat's sequence number.
     pub seq: u64,
     /// The epoch in which it counts towards a lease; none if it does not.
     pub lease: Option<Epoch>,
-    /// What all sentinels support.
+    /// The features supported by all sentinels.
     pub features: Features,
-    /// The version of its topology, if this sentinel leads. No node has a higher one, unless the log was rolled back.
+    /// The sender's topology version, if it is the leader. No node has a higher one unless the log
+    /// was rolled back.
     pub leader_topology: Option<u64>,
 }
 
-/// "Promise this epoch: stop what you do in older ones, and say how far you are."
+/// Requests that a node promise an epoch, stop acting in older ones and report its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepare {
     /// The shard.
     pub shard: ShardId,
     /// The epoch to promise.
     pub epoch: Epoch,
-    /// A replica goes on following until it has this much (a manual failover: what the consenting
-    /// master has).
+    /// In a manual failover, the consenting master's offset. The replica keeps replicating until it
+    /// reaches it.
     pub catch_up: Option<ReplOffset>,
 }
 
-/// "I have promised", sent after the promise is on disk.
+/// The reply to a prepare, sent once the promise is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
-    /// Who.
+    /// The sender.
     pub from: Member,
     /// The shard.
     pub shard: ShardId,
     /// The epoch promised.
     pub epoch: Epoch,
-    /// How far its history goes, and will go until the epoch begins.
+    /// Its replication position, frozen until the epoch begins.
     pub history: History,
-    /// Whether its link to the master of the epoch before ended with that master's process.
+    /// Whether its replication link closed because the previous epoch's master exited.
     pub master_gone: bool,
-    /// Whether it was itself the serving master of the epoch before, in this run.
+    /// Whether this incarnation was the serving master in the previous epoch.
     pub was_master: bool,
 }
 
-/// How a failover that somebody asks for goes about it.
+/// The mode of a manual failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverMode {
     /// The master hands over: pauses, lets the successor catch up, consents.
     HandOver,
-    /// Without the master's consent: the sentinels revoke its epoch and wait its lease out.
+    /// Without the master's consent: the sentinels revoke its epoch and wait for its lease to
+    /// expire.
     Force,
-    /// The same for any member of the shard (`CLUSTER FAILOVER FORCE|TAKEOVER`). What a member outside the in-sync set
-    /// lacks is lost.
+    /// Like `Force`, but any shard member is eligible (`CLUSTER FAILOVER FORCE|TAKEOVER`).
+    /// Promoting a member outside the in-sync set loses the writes that it lacks.
     Takeover,
 }
 
-/// Somebody asks for a failover.
+/// A manual failover request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRequest {
-    /// Of which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// In which epoch it was asked for; void in any other, so that a request that arrives twice
-    /// counts once.
+    /// The epoch at the time of the request. The request is ignored in any other, so duplicates are
+    /// harmless.
     pub epoch: Epoch,
-    /// To which node; to the best one if not told.
+    /// The node to promote; `None` selects the best candidate.
     pub to: Option<NodeId>,
-    /// How.
+    /// The failover mode.
     pub mode: FailoverMode,
 }
 
-/// A sentinel to a sentinel.
+/// A message between sentinels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
     /// To every sentinel: the sender has durably revoked the epoch.
     Vote(Vote),
-    /// To the leader: passed on from whom it was said to.
+    /// To the leader: a forwarded failover request.
     Failover(FailoverRequest),
     /// From the leader: revoke this epoch and vote (a forced failover).
     Revoke {
@@ -203,43 +204,44 @@ pub enum PeerMessage {
     },
 }
 
-/// "I acknowledge nothing in this epoch any more." Repeated while the epoch lasts.
+/// Announces that the sender no longer grants leases in an epoch. Resent until the epoch ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// The shard.
     pub shard: ShardId,
     /// The epoch revoked.
     pub epoch: Epoch,
-    /// For how long an acknowledgement given earlier may still count.
+    /// The time until the sender's earlier acknowledgements expire.
     pub ack_left: Millis,
-    /// Whether the master's process is known to have ended.
+    /// Whether the master's process is known to have exited.
     pub gone: bool,
-    /// Whether the sender hears the master (again).
+    /// Whether the master is currently reachable from the sender.
     pub hears: bool,
 }
 
-/// The master to its replicas on the replication stream, with every heartbeat interval.
+/// Sent by a master on each replication stream once per heartbeat interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasePing {
     /// The master.
     pub from: Member,
     /// Its epoch.
     pub epoch: Epoch,
-    /// Its clock when it sent; echoed, never interpreted by others.
+    /// The send time on the master's clock. Replicas echo it without interpreting it.
     pub sent: Millis,
-    /// The lease it counts on.
+    /// The lease duration that the master assumes.
     pub lease: Millis,
 }
 
-/// A replica to its master: what it holds, and the promise not to serve before that lease ends.
+/// A replica's reply to a lease ping: its offset, and a promise not to serve until that lease
+/// expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAck {
     /// The replica.
     pub from: Member,
-    /// The epoch it was asked in.
+    /// The ping's epoch.
     pub epoch: Epoch,
     /// The master's clock, echoed.
     pub sent: Millis,
-    /// How much it holds.
+    /// The replica's replication offset.
     pub offset: ReplOffset,
 }

@@ -1,20 +1,20 @@
-//! Bugs that simulations plant, to see that they would be noticed.
+//! Planted bugs, used to verify that the simulator detects rule violations.
 //!
-//! Without the feature `plants` there is no switch, and [`planted`] is a constant: a product that
-//! could be told to break a rule would not enforce it.
+//! Without the `plants` feature, [`planted`] is a constant, so a production build cannot be made to
+//! break a rule.
 
 macro_rules! plants {
     ($($(#[doc = $doc:literal])+ $variant:ident = $rule:literal),+ $(,)?) => {
-        /// A bug to plant; each takes away a part of one rule (docs/failover.md).
+        /// A planted bug. Each disables part of one rule (docs/internals/failover.md).
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        #[cfg_attr(not(feature = "plants"), allow(dead_code, reason = "nobody can plant them"))]
+        #[cfg_attr(not(feature = "plants"), allow(dead_code, reason = "only used by simulations"))]
         pub enum Plant {
             $($(#[doc = $doc])+ $variant),+
         }
 
         #[cfg(feature = "plants")]
         impl Plant {
-            /// All of them.
+            /// All planted bugs.
             pub const ALL: &'static [Plant] = &[$(Plant::$variant),+];
 
             /// The number of the rule that it breaks.
@@ -24,7 +24,7 @@ macro_rules! plants {
                 }
             }
 
-            /// What it does.
+            /// A description of the bug.
             pub fn about(self) -> &'static str {
                 match self {
                     $(Plant::$variant => concat!($($doc),+).trim_ascii()),+
@@ -43,69 +43,69 @@ plants! {
     AckRevoked = 1,
     /// A sentinel acknowledges every epoch but the one it has revoked.
     NotEqualForGreater = 1,
-    /// Whatever entry of the log comes next lifts a revocation.
+    /// Any subsequent log entry lifts a revocation.
     RevocationLiftedByVersion = 1,
     /// A lease is counted from the receipt of the acknowledgement.
     LeaseFromReceipt = 2,
-    /// Promises last as long as leases, by a clock that may run faster.
+    /// Promises have no margin for clock drift.
     NoDriftMargin = 2,
-    /// A sentinel that starts has promised nothing.
+    /// A restarted sentinel ignores its earlier promises.
     SentinelStartsFree = 2,
-    /// A node that starts has promised nothing.
+    /// A restarted node ignores its earlier promises.
     ReplicaStartsFree = 2,
-    /// The leader does not wait for acknowledgements to run out.
+    /// The leader does not wait for acknowledgements to expire.
     NoLeaseWait = 2,
-    /// New voters of the sentinels' group count as if nobody had acknowledged before.
+    /// New voters ignore the acknowledgements of the previous voters.
     VotersChangeAtOnce = 2,
     /// One replica's acknowledgement is enough.
     AnyReplica = 3,
-    /// The log does not ask whether who is promoted is still in the in-sync set.
+    /// The log does not check that the candidate is still in the in-sync set.
     NoMembershipTest = 3,
-    /// The log changes the in-sync set whichever version was meant.
+    /// The log changes the in-sync set without checking its version.
     NoVersionTest = 3,
-    /// A proposed member's promise is needed only when the log has taken it.
+    /// A proposed member's promise is required only after the commit.
     ProposedNotNeeded = 3,
-    /// The leader promotes whoever answers.
+    /// The leader promotes any node that replies.
     SetEnlargedByLeader = 3,
-    /// A restarted master goes on as if nothing had happened.
+    /// A restarted master continues as master.
     RestartedMasterGoesOn = 4,
-    /// A member of the in-sync set is known by its node alone.
+    /// In-sync set membership ignores the incarnation.
     MemberByName = 4,
-    /// A restarted master goes on if it holds what it was last known to hold.
+    /// A restarted master continues if it has the last known offset.
     ConfirmedByOffset = 4,
-    /// The longer history wins, whatever its epoch.
+    /// The longer history wins, regardless of its epoch.
     LongestWins = 5,
-    /// A promotion takes the old master out of the set.
+    /// A promotion removes the old master from the set.
     OldMasterDropped = 5,
-    /// A candidate does not wait for its own promises to run out.
+    /// A candidate does not wait for its own promises to expire.
     NoPromiseWait = 6,
     /// A waiver covers promises to masters of older epochs, too.
     OlderPromiseWaived = 6,
-    /// A master whose epoch was promised away is not confirmed.
+    /// A master is not confirmed after a newer epoch was promised.
     PreparedForEver = 7,
-    /// A master that has consented resumes when nothing comes of it.
+    /// A master that has consented resumes if the handover fails.
     ConsentWithdrawn = 7,
-    /// A new master takes its whole log for held by all.
+    /// A new master assumes that all replicas have its whole log.
     InheritedHighWater = 8,
     /// A replica acknowledges for the others, too.
     HeadSpeaksForChain = 8,
-    /// A replica is let on where it is if its offset is not ahead.
+    /// A partial resync checks only that the replica's offset is not ahead.
     OffsetOnlyResync = 9,
-    /// A replica of another epoch is taken on the link.
+    /// A replication link from another epoch is accepted.
     StaleEpochLink = 9,
-    /// A full synchronisation begins by dropping the old copy.
+    /// A full sync starts by dropping the old data.
     CopyDroppedFirst = 9,
-    /// The lease is tested before the execution only.
+    /// The lease is checked only before execution.
     ReplyWithoutTest = 10,
-    /// A master counts on acknowledgements of streams that it has closed.
+    /// A master relies on acknowledgements from streams that it has closed.
     LeaseOutlivesStream = 10,
 
     // Slot moves (rule 11).
-    /// The source serves the slots again when it has waited too long for a verdict.
+    /// The source resumes serving the slots on timeout, without an outcome.
     MoveSourceResumes = 11,
     /// A move outlives the failover of a shard, and its commit names no epochs.
     MoveCommitWithoutEpochs = 11,
-    /// A commit settles whatever moves to the shard of its proposer.
+    /// A commit applies to any move into the proposer's shard.
     MoveCommitWithoutId = 11,
     /// The target proposes the commit before its in-sync set holds the slots.
     MoveSetNotAwaited = 11,
@@ -113,16 +113,16 @@ plants! {
 MoveStagesOutliveEpoch = 11,
 /// The target commits a copy that is not on its disk.
 MoveDiskNotAwaited = 11,
-    /// The target takes entries for a copy without looking at whose they are.
+    /// The target accepts entries without checking which copy they belong to.
     MoveStreamUnchecked = 11,
     /// The owner of a slot is looked up before its lock is taken, and not again.
     MoveOwnerBeforeLock = 11,
-    /// A master answers for what it executed in an earlier epoch of its own.
+    /// A master replies to commands that it executed in an earlier epoch.
     MoveReplyOfOlderEpoch = 11,
 }
 
-/// Asserts what a rule of the protocol demands, in release builds too. Says nothing while a part of
-/// that very rule is taken away, so that what follows from that can be seen.
+/// Asserts a protocol rule, also in release builds. Disabled while a planted bug breaks that rule,
+/// so that the simulator can observe the consequences.
 macro_rules! enforced {
     ($rule:literal, $holds:expr, $($text:tt)+) => {
         if !$holds && !$crate::plant::is_broken($rule) {
@@ -132,14 +132,14 @@ macro_rules! enforced {
 }
 pub(crate) use enforced;
 
-/// Whether a part of this rule is taken away.
+/// Whether a planted bug breaks this rule.
 #[cfg(not(feature = "plants"))]
 #[inline]
 pub(crate) const fn is_broken(_rule: u32) -> bool {
     false
 }
 
-/// Whether this bug is planted in what this thread runs.
+/// Whether this bug is planted on the current thread.
 #[cfg(not(feature = "plants"))]
 #[inline]
 pub const fn planted(_plant: Plant) -> bool {
@@ -160,18 +160,18 @@ mod switch {
         static PLANTED: Cell<Option<Plant>> = const { Cell::new(None) };
     }
 
-    /// Whether this bug is planted in what this thread runs.
+    /// Whether this bug is planted on the current thread.
     #[inline]
     pub fn planted(plant: Plant) -> bool {
         PLANTED.get() == Some(plant)
     }
 
-    /// Whether a part of this rule is taken away.
+    /// Whether a planted bug breaks this rule.
     pub(crate) fn is_broken(rule: u32) -> bool {
         PLANTED.get().is_some_and(|plant| plant.rule() == rule)
     }
 
-    /// Plants a bug in everything that this thread runs, or none.
+    /// Sets or clears the current thread's planted bug.
     pub fn plant(plant: Option<Plant>) {
         PLANTED.set(plant);
     }

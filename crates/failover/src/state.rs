@@ -1,8 +1,7 @@
-//! The topology's state machine: what each entry does to it, and when it is refused.
+//! The topology state machine: each entry's preconditions and effect.
 //!
-//! Every entry is conditional (rule 3): it names what its proposer believed, and is refused when
-//! that no longer holds at its turn. The same entries in the same order give the same topology
-//! everywhere.
+//! Every entry is conditional (rule 3): it carries the state that its proposer expected, and is
+//! rejected if that no longer holds. Applying entries is deterministic.
 
 use std::collections::BTreeSet;
 
@@ -22,14 +21,14 @@ mod slots;
 
 type Applied = Result<Vec<Change>, Rejected>;
 
-/// Applies the entry at `index` of the log. A refused entry changes nothing, not even the version;
-/// neither does one that asks for what already is.
+/// Applies the log entry at `index`. Rejected and no-op entries do not change the version or the
+/// replicated configuration.
 ///
 /// # Errors
 /// When the entry's condition does not hold.
 pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     assert!(index > topology.version, "entry {index} applied to version {}", topology.version);
-    // Also if it is refused: it is in the log.
+    // A rejected entry counts too, since it is in the log.
     topology.features_used = topology.features_used.union(entry.needs());
     let changes = match entry {
         Entry::Register(registration) => groups::register(topology, registration),
@@ -78,7 +77,10 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     }?;
     slots::close_settled(topology);
     let cancelled = moves::settle(topology);
-    assert!(cancelled.is_empty() || !changes.is_empty(), "{entry:?} cancels, changing nothing");
+    assert!(
+        cancelled.is_empty() || !changes.is_empty(),
+        "{entry:?} cancelled a move without any other change"
+    );
     let changes = changes.into_iter().chain(cancelled).collect::<Vec<_>>();
     if !changes.is_empty() {
         topology.version = index;
@@ -87,19 +89,19 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     Ok(changes)
 }
 
-/// What holds after every entry.
+/// Asserts the invariants that hold after every entry.
 fn check(topology: &Topology) {
     let mut members = 0;
     let mut everyone = BTreeSet::new();
     for (id, shard) in &topology.shards {
-        assert!(shard.members.contains(&shard.master.node), "the master of {id} is no member");
+        assert!(shard.members.contains(&shard.master.node), "the master of {id} is not a member");
         assert!(
             shard.in_sync.members.contains(&shard.master),
             "the master of {id} is not in its in-sync set"
         );
         assert!(
             shard.in_sync.members.iter().all(|member| shard.members.contains(&member.node)),
-            "somebody in sync is no member of {id}"
+            "an in-sync node is not a member of {id}"
         );
         members += shard.members.len();
         everyone.extend(shard.members.iter().copied());
@@ -114,13 +116,13 @@ fn refused<T>(words: &str) -> Result<T, Rejected> {
     Err(Rejected::Refused(words.to_owned()))
 }
 
-/// The node, if this is the run of it that is registered.
+/// Returns the node if `member` is its registered incarnation.
 fn current(topology: &Topology, member: Member) -> Result<&Node, Rejected> {
     let node = topology.nodes.get(&member.node).ok_or(Rejected::UnknownNode(member.node))?;
     if node.incarnation == member.incarnation { Ok(node) } else { Err(Rejected::StaleIncarnation) }
 }
 
-/// The shard that this run of this node is master of; none if it is in no shard.
+/// Returns the shard that `member` is master of, or `None` if the node is in no shard.
 fn mastered_by(topology: &Topology, member: Member) -> Result<Option<ShardId>, Rejected> {
     current(topology, member)?;
     match topology.shard_of(member.node) {
@@ -140,7 +142,7 @@ fn shard_mut(topology: &mut Topology, id: ShardId) -> &mut Shard {
     topology.shards.get_mut(&id).expect("the shard was looked up in the same entry")
 }
 
-/// A new shard with this master, alone. Its epoch is one that no other shard has.
+/// Creates a shard with `master` as its only member. No other shard may have `epoch`.
 fn create_shard(
     topology: &mut Topology,
     master: Member,
@@ -192,7 +194,7 @@ fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> Applied {
     if by == node {
         return refused("I tried hard but I can't forget myself...");
     }
-    // `redis-cli --cluster del-node` tells every node; the first telling did it.
+    // `redis-cli --cluster del-node` sends this to every node; only the first has an effect.
     if !topology.nodes.contains_key(&node) {
         return Ok(Vec::new());
     }
@@ -212,9 +214,9 @@ fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> Applied {
     Ok(changes)
 }
 
-/// The node leaves the shard; without its master a shard dissolves. Taking somebody out of the
-/// in-sync set needs no consent of the master: it goes on needing that member's promises until
-/// it has learned of the change.
+/// Removes the node from the shard, or removes the shard if the node is its master. Shrinking the
+/// in-sync set needs no consent: the master keeps requiring that member's promises until it learns
+/// of the change.
 fn leave(topology: &mut Topology, id: ShardId, node: NodeId) -> Vec<Change> {
     let shard = shard_mut(topology, id);
     if shard.master.node == node {
@@ -251,7 +253,7 @@ fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Appli
     Ok(changes)
 }
 
-/// A new shard for a node that has none.
+/// Creates a shard for an unassigned node.
 fn shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -> ShardId {
     let wished = topology.nodes[&node.node].config_epoch;
     let epoch = if wished > Epoch(0) && !in_use(topology, wished, node.node) {
@@ -264,7 +266,7 @@ fn shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -
     id
 }
 
-/// Whether an epoch is taken: by a shard, or by another node that was told it.
+/// Whether a shard uses the epoch, or another node is configured with it.
 fn in_use(topology: &Topology, epoch: Epoch, except: NodeId) -> bool {
     topology.shards.values().any(|shard| topology.config_epoch(shard) == epoch)
         || topology.nodes.values().any(|node| node.id != except && node.config_epoch == epoch)
@@ -311,10 +313,10 @@ fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Appl
     }
 }
 
-/// The same run of the same master goes on in a higher epoch.
+/// Raises the shard's epoch without changing its master.
 fn raise(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Change {
     let shard = shard_mut(topology, id);
-    assert!(epoch > shard.epoch, "epoch of shard {id} would fall");
+    assert!(epoch > shard.epoch, "epoch of shard {id} must increase");
     shard.epoch = epoch;
     shard.waived = false;
     Change::Epoch { shard: id, from: shard.master, to: shard.master, epoch }
@@ -390,7 +392,7 @@ fn reset(topology: &mut Topology, node: Member) -> Applied {
     current(topology, node)?;
     let mut changes = Vec::new();
     if let Some(shard) = topology.shard_of(node.node) {
-        // The replicas of a master that restarted may hold what it no longer does.
+        // The replicas of a restarted master may have data that it lost.
         if shard.master.node == node.node && shard.master != node {
             return refused("the node has restarted and its shard awaits a new master");
         }
@@ -449,7 +451,7 @@ fn set_in_sync(
     Ok(vec![Change::InSync(id)])
 }
 
-/// Rule 3: a change of the in-sync set names the one that it changes.
+/// Rule 3: an in-sync set change must name the current version.
 fn is_meant(set: &InSyncSet, version: u64) -> bool {
     set.version == version || planted(Plant::NoVersionTest)
 }
@@ -462,13 +464,13 @@ fn may_succeed(shard: &Shard, to: Member) -> bool {
         || planted(Plant::MemberByName)
 }
 
-/// Rule 4: only the run that was the master is confirmed.
+/// Rule 4: only the incarnation that was master can be confirmed.
 fn is_master(shard: &Shard, who: Member) -> bool {
     shard.master == who || (planted(Plant::ConfirmedByOffset) && shard.master.node == who.node)
 }
 
-/// The only place where a master changes. The old master stays in the in-sync set: the new
-/// one's first proposal takes it out (rule 5).
+/// The only place where a master changes. The old master stays in the in-sync set until the new
+/// master's first proposal removes it (rule 5).
 fn promote(
     topology: &mut Topology,
     id: ShardId,
@@ -517,17 +519,17 @@ fn promote(
     Ok(vec![Change::Epoch { shard: id, from, to, epoch: epoch.next() }])
 }
 
-/// What holds of every promotion.
+/// Asserts the invariants of a promotion.
 fn check_promotion(before: &Shard, after: &Shard, basis: Basis) {
     let starts_over = basis.resets_in_sync_set();
     let named = before.in_sync.members.contains(&after.master) || starts_over;
-    enforced!(3, named || is_broken(4), "{basis:?} of somebody outside the in-sync set");
+    enforced!(3, named || is_broken(4), "{basis:?} of a node outside the in-sync set");
     let kept = after.in_sync.members.is_superset(&before.in_sync.members) || starts_over;
     enforced!(5, kept || is_broken(3) || is_broken(4), "a promotion takes members out of the set");
-    assert_eq!(after.epoch, before.epoch.next(), "rule 7: every verdict begins the next epoch");
+    assert_eq!(after.epoch, before.epoch.next(), "rule 7: every promotion begins the next epoch");
 }
 
-/// What broken variants do to the set.
+/// Applies planted bugs to the in-sync set.
 fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
     if planted(Plant::OldMasterDropped) && from != to {
         members.remove(&from);
@@ -542,14 +544,14 @@ fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
     }
 }
 
-/// A replica leaves the in-sync set. That the set shrinks without its master's word is safe: the
-/// master still needs whoever it believes to be in it.
+/// Removes a replica from the in-sync set. This is safe without the master's consent: the master
+/// keeps requiring every member that it believes to be in the set.
 fn step_back(topology: &mut Topology, node: Member) -> Applied {
     current(topology, node)?;
     let shard = topology.shards.values_mut().find(|shard| shard.members.contains(&node.node));
     let Some(shard) = shard else { return Ok(Vec::new()) };
     if shard.master.node == node.node {
-        return refused("a master does not leave the in-sync set");
+        return refused("a master cannot leave the in-sync set");
     }
     if !shard.in_sync.members.remove(&node) {
         return Ok(Vec::new());
@@ -558,8 +560,7 @@ fn step_back(topology: &mut Topology, node: Member) -> Applied {
     Ok(vec![Change::InSync(shard.id)])
 }
 
-/// A deposed master says where its history ended: this makes exact what the promotion could only
-/// take from its last heartbeat.
+/// Records a deposed master's final offset, replacing the estimate from its last heartbeat.
 fn report_end(
     topology: &mut Topology,
     id: ShardId,
@@ -569,7 +570,7 @@ fn report_end(
 ) -> Applied {
     let shard = topology.shards.get_mut(&id).ok_or(Rejected::UnknownShard)?;
     let takeover = shard.takeovers.iter_mut().find(|takeover| takeover.epoch == epoch);
-    let Some(takeover) = takeover else { return refused("no such change of master is remembered") };
+    let Some(takeover) = takeover else { return refused("no takeover is recorded for this epoch") };
     if takeover.from != by {
         return Err(Rejected::NotMaster);
     }

@@ -1,17 +1,17 @@
-//! Rows of one width, in pieces of memory: growth moves nothing that is there.
+//! Fixed-width rows stored in chunks, so that growth never copies a full chunk.
 
-/// About how large a piece is. A row that is larger is a piece of its own.
+/// Target chunk size. A larger row gets its own chunk.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Rows by number. A removed row's number goes to the last one, so there are no holes.
+/// Rows by index. Removal swaps in the last row, so indexes stay contiguous.
 #[derive(Debug)]
 pub struct Rows<T> {
     pieces: Vec<Vec<T>>,
     width: usize,
-    /// A piece has two to this power rows.
+    /// Log2 of the number of rows per chunk.
     shift: u32,
     len: usize,
-    /// What the pieces have allocated.
+    /// Total allocation size of the chunks.
     bytes: usize,
 }
 
@@ -24,14 +24,14 @@ impl<T: Clone> Clone for Rows<T> {
 }
 
 impl<T> Rows<T> {
-    /// No rows, each of `width` elements.
+    /// Creates empty storage for rows of `width` elements.
     pub fn new(width: usize) -> Rows<T> {
-        assert!(width > 0, "a row has elements");
+        assert!(width > 0, "row width must be nonzero");
         let rows = (PIECE_BYTES / (width * size_of::<T>())).max(1);
         Rows { pieces: Vec::new(), width, shift: rows.ilog2(), len: 0, bytes: 0 }
     }
 
-    /// How many rows there are.
+    /// Number of rows.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -41,7 +41,7 @@ impl<T> Rows<T> {
         self.len == 0
     }
 
-    /// What the rows have allocated.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes + self.pieces.capacity() * size_of::<Vec<T>>()
     }
@@ -50,20 +50,20 @@ impl<T> Rows<T> {
         piece.capacity() * size_of::<T>()
     }
 
-    /// In which piece a row is, and where.
+    /// Returns a row's chunk index and its offset in that chunk.
     #[inline]
     fn place(&self, row: usize) -> (usize, usize) {
         (row >> self.shift, (row & ((1 << self.shift) - 1)) * self.width)
     }
 
-    /// The row of this number.
+    /// Returns the row at this index.
     #[inline]
     pub fn row(&self, row: usize) -> &[T] {
         let (piece, at) = self.place(row);
         &self.pieces[piece][at..at + self.width]
     }
 
-    /// The row of this number, to change it.
+    /// Returns the row at this index, mutably.
     #[inline]
     pub fn row_mut(&mut self, row: usize) -> &mut [T] {
         let (piece, at) = self.place(row);
@@ -81,17 +81,17 @@ impl<T> Rows<T> {
         debug_assert_eq!(piece.len(), at);
         self.bytes -= Self::piece_bytes(piece);
         if piece.capacity() < at + self.width {
-            // The first piece grows with what is in it; later ones are made whole.
+            // The first chunk grows on demand; later ones are allocated at full size.
             let capacity = if index == 0 { (2 * at).clamp(self.width, full) } else { full };
             piece.reserve_exact(capacity - at);
         }
         piece.extend(row);
-        assert_eq!(piece.len(), at + self.width, "a row has its width");
+        assert_eq!(piece.len(), at + self.width, "row width mismatch");
         self.bytes += Self::piece_bytes(piece);
         self.len += 1;
     }
 
-    /// Removes a row; the last one gets its number.
+    /// Removes a row and moves the last one to its index.
     pub fn swap_remove(&mut self, row: usize) {
         let last = self.len - 1;
         let ((piece, at), (last_piece, last_at)) = (self.place(row), self.place(last));

@@ -81,12 +81,12 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
     }
 }
 
-/// The best rows so far, and those whose links are still to be followed.
+/// The best results so far, and the frontier of rows to expand.
 struct Candidates {
     keep: usize,
     best: BinaryHeap<Rank>,
     open: BinaryHeap<Reverse<Rank>>,
-    /// What lies beyond is of no use.
+    /// Candidates beyond this bound are pruned.
     bound: Rank,
 }
 
@@ -97,7 +97,8 @@ impl Candidates {
         Candidates { keep: keep.max(1), best, open, bound: Rank(u128::MAX) }
     }
 
-    /// Says whether its links may be followed. A row that is not accepted may still lead to some that are.
+    /// Returns whether the row was added to the frontier. A rejected row may still lead to accepted
+    /// ones.
     #[inline(always)]
     fn offer(&mut self, near: Neighbour, accept: &mut impl FnMut(u32) -> bool) -> bool {
         let rank = Rank::from(near);
@@ -111,15 +112,15 @@ impl Candidates {
         if self.best.len() < self.keep {
             self.best.push(rank);
         } else {
-            *self.best.peek_mut().expect("some are kept") = rank;
+            *self.best.peek_mut().expect("the heap is not empty") = rank;
         }
         if self.best.len() == self.keep {
-            self.bound = *self.best.peek().expect("some are kept");
+            self.bound = *self.best.peek().expect("the heap is not empty");
         }
         true
     }
 
-    /// The nearest row whose links were not followed, if they can lead to a better one.
+    /// Pops the nearest unexpanded row, if it is within the bound.
     #[inline]
     fn next(&mut self) -> Option<u32> {
         let Reverse(rank) = self.open.pop()?;
@@ -133,7 +134,7 @@ impl Candidates {
     }
 }
 
-/// A [`Near`] as one number with the same order, which is compared without a branch.
+/// A [`Near`] packed into an order-preserving integer for branchless comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(u128);
 
@@ -157,11 +158,11 @@ impl From<Rank> for Neighbour {
     }
 }
 
-/// Which rows a search has seen.
+/// Bitset of visited rows.
 struct Visited(Vec<u64>);
 
 impl Visited {
-    /// Marks a row; false if it was.
+    /// Marks a row. Returns false if it was already marked.
     #[inline]
     fn insert(&mut self, node: u32) -> bool {
         let (word, bit) = (&mut self.0[node as usize / 64], 1 << (node % 64));
@@ -170,10 +171,10 @@ impl Visited {
         is_new
     }
 
-    /// Marks these rows. Replaces `new` by those that were not.
+    /// Marks these rows and replaces `new` with the previously unmarked ones.
     #[inline]
     fn add_new(&mut self, nodes: &[u32], new: &mut Vec<u32>) {
-        // Without a branch: nobody can guess which are new.
+        // Branchless, since the outcome is unpredictable.
         new.resize(nodes.len(), 0);
         let mut count = 0;
         for &node in nodes {

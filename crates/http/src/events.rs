@@ -1,4 +1,4 @@
-//! Server-sent events: an answer that goes on for as long as somebody listens.
+//! Server-sent events: a response that streams until the client disconnects.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -11,34 +11,35 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::response::{Response, Status};
 
-/// How many events wait for a listener who is slow. Whoever sends then waits, too.
+/// Maximum number of events queued for a slow client before the sender waits.
 const WAITING_MAX: usize = 4;
 
-/// Room for so many streams at a time. A stream lasts no longer than its connection may; browsers then ask anew.
+/// Limits the number of concurrent streams. A stream ends with its connection's maximum lifetime;
+/// browsers then reconnect.
 #[derive(Debug, Clone)]
 pub struct Streams(Arc<Semaphore>);
 
-/// Where events go in.
+/// The sending half of an event stream.
 #[derive(Debug)]
 pub struct Events {
     to: mpsc::Sender<Bytes>,
     _room: OwnedSemaphorePermit,
 }
 
-/// Where they come out.
+/// The receiving half, used as the response body.
 #[derive(Debug)]
 pub(crate) struct Stream(mpsc::Receiver<Bytes>);
 
 impl Streams {
-    /// Room for so many.
+    /// Allows up to `count_max` concurrent streams.
     pub fn new(count_max: usize) -> Streams {
         Streams(Arc::new(Semaphore::new(count_max)))
     }
 
-    /// A stream, and the answer that carries it.
+    /// Opens a stream. Returns the sender and the streaming response.
     ///
     /// # Errors
-    /// The answer, if there are as many as there may be.
+    /// A 503 response if the limit is reached.
     pub fn open(&self) -> Result<(Events, Response), Response> {
         let Ok(room) = Arc::clone(&self.0).try_acquire_owned() else {
             let line = "too many streams are open: close another page";
@@ -47,29 +48,30 @@ impl Streams {
         let (to, from) = mpsc::channel(WAITING_MAX);
         let mut response = Response::ok("text/event-stream", "");
         response.stream = Some(Stream(from));
-        // Proxies would hold events back until there are many.
+        // Disable buffering in proxies.
         Ok((Events { to, _room: room }, response.with("x-accel-buffering", "no")))
     }
 }
 
 impl Events {
-    /// Sends a line of text, such as JSON, once there is room for it. Tells whether somebody still listens.
+    /// Sends one line of text, such as JSON, waiting for queue capacity. Returns `false` if the
+    /// client has disconnected.
     pub async fn send(&self, line: &str) -> bool {
-        debug_assert!(!line.contains('\n'), "a line would end the event");
+        debug_assert!(!line.contains('\n'), "a newline would end the event");
         self.to.send(format!("data: {line}\n\n").into()).await.is_ok()
     }
 
-    /// Sends it if there is room at once. Tells whether there was.
+    /// Sends a line without waiting. Returns whether it was queued.
     pub fn offer(&self, line: &str) -> bool {
         self.to.try_send(format!("data: {line}\n\n").into()).is_ok()
     }
 
-    /// The same for an event with a name, which a page hears only if it listens to that.
+    /// Sends a named event, which a page receives only if it listens for that name.
     pub async fn send_as(&self, name: &str, line: &str) -> bool {
         self.to.send(format!("event: {name}\ndata: {line}\n\n").into()).await.is_ok()
     }
 
-    /// Waits until nobody listens any more.
+    /// Waits until the client disconnects.
     pub async fn closed(&self) {
         self.to.closed().await;
     }

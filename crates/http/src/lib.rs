@@ -1,10 +1,10 @@
 //! The HTTP port of nodes and sentinels.
 //!
-//! Owns its connections and their limits ([`serve`]), what a request says ([`Request`]), and the way from a path to its
-//! [`Route`]: who may ask, by which method, under which host name. Whoever serves something is a [`Site`] with a table of
+//! Owns its connections and their limits ([`serve`]), request parsing ([`Request`]), and dispatch to a
+//! [`Route`]: checks of user, method and host name. An application implements [`Site`] with a table of
 //! routes. The crate knows neither metrics nor commands.
 //!
-//! **Invariant:** nothing that a stranger sends is waited for without a limit, or kept beyond one.
+//! **Invariant:** all untrusted input is subject to a timeout and a size limit.
 
 mod events;
 mod request;

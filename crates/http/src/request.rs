@@ -1,4 +1,4 @@
-//! What a request says, as far as anybody here wants to know.
+//! The parts of an HTTP request that handlers use.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -18,36 +18,36 @@ use tokio::time::timeout;
 
 use crate::response::{Response, Status};
 
-/// How long a body may take to arrive.
+/// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A user's name and password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The name; empty is the default user's.
+    /// The user name; empty for the default user.
     pub user: Vec<u8>,
     /// The password.
     pub password: Vec<u8>,
 }
 
-/// A request. Its body is on its way, until somebody [reads](Request::body) it.
+/// An HTTP request. The body is not read until [`Request::body`] is called.
 #[derive(Clone)]
 pub struct Request {
     /// The method.
     pub method: Method,
-    /// The path, as it came.
+    /// The raw path.
     pub path: String,
-    /// What follows the question mark, decoded, in its order.
+    /// The decoded query parameters, in order.
     pub query: Vec<(String, String)>,
-    /// The host name by which the sender knows us, without the port. Browsers always say it.
+    /// The requested host name, without the port. Browsers always send it.
     pub host: Option<String>,
-    /// Who the sender says it is.
+    /// Basic auth credentials, not yet verified.
     pub credentials: Option<Credentials>,
-    /// The name in the certificate that the sender has shown.
+    /// The name in the client certificate.
     pub certified: Option<String>,
-    /// Where it comes from.
+    /// The client's IP address.
     pub peer: IpAddr,
-    /// Whether it came under TLS.
+    /// Whether the connection uses TLS.
     pub secured: bool,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Arc<Mutex<Option<Incoming>>>,
@@ -78,14 +78,14 @@ impl Request {
         }
     }
 
-    /// A GET for tests of those who answer.
+    /// Builds a GET request, for handler tests.
     pub fn to(path: &str, peer: IpAddr) -> Request {
         let uri = path.parse().unwrap_or_default();
         let from = Sender { peer, certified: None, secured: false };
         Request::of((&Method::GET, &uri), HeaderMap::new(), &from)
     }
 
-    /// The same with another header, for tests.
+    /// Adds a header, for tests.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: &str) -> Request {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -99,31 +99,33 @@ impl Request {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Reads the body. Whoever does so has found out who sends it: until then nothing of it is kept.
+    /// Reads the body. Authenticate the client first: nothing is buffered before this call.
     ///
     /// # Errors
-    /// The answer, if it is longer than `bytes_max` or does not arrive.
+    /// An error response if the body exceeds `bytes_max` or is not received.
     pub async fn body(&self, bytes_max: usize) -> Result<Bytes, Response> {
         let body = self.body.lock().expect("no holder of this lock panics").take();
         let Some(body) = body else { return Ok(Bytes::new()) };
         match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
             Ok(Ok(all)) => Ok(all.to_bytes()),
             Ok(Err(error)) if error.is::<LengthLimitError>() => {
-                let line = format!("the body has more than {bytes_max} bytes");
+                let line = format!("the body exceeds {bytes_max} bytes");
                 Err(Response::text(Status::PAYLOAD_TOO_LARGE, &line))
             }
-            Ok(Err(_)) => Err(Response::text(Status::BAD_REQUEST, "the body did not arrive")),
-            Err(_) => Err(Response::text(Status::REQUEST_TIMEOUT, "the body did not arrive")),
+            Ok(Err(_)) => Err(Response::text(Status::BAD_REQUEST, "cannot read the request body")),
+            Err(_) => {
+                Err(Response::text(Status::REQUEST_TIMEOUT, "timed out reading the request body"))
+            }
         }
     }
 
-    /// The first value of this name in the query.
+    /// Returns the first query parameter with this name.
     pub fn asked(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 }
 
-/// Who is at the other end of a connection.
+/// The client side of a connection.
 pub(crate) struct Sender {
     pub(crate) peer: IpAddr,
     pub(crate) certified: Option<String>,
@@ -148,7 +150,7 @@ fn without_port(host: &str) -> &str {
     host_port::unbracket(host_port::host(host))
 }
 
-/// What stands behind `Basic`.
+/// Parses an `Authorization: Basic` header value.
 fn basic(value: &[u8]) -> Option<Credentials> {
     let (scheme, text) = value.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {

@@ -1,4 +1,4 @@
-//! Answers. Each is whole before its first byte is sent, but for streams of [events](crate::Events).
+//! HTTP responses. All are fully buffered, except for streams of [events](crate::Events).
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
@@ -7,15 +7,15 @@ use hyper::header::{self, HeaderName, HeaderValue};
 
 use crate::events::Stream;
 
-/// The type of answers for people.
+/// Content type of human-readable responses.
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Response {
-    /// Its number.
+    /// The status code.
     pub status: Status,
-    /// What it holds.
+    /// The response body.
     pub body: Bytes,
     content_type: &'static str,
     more: Vec<(HeaderName, HeaderValue)>,
@@ -23,7 +23,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// What was asked for.
+    /// A 200 response.
     pub fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response {
         let body = body.into();
         Response { status: Status::OK, body, content_type, more: Vec::new(), stream: None }
@@ -34,20 +34,20 @@ impl Response {
         Response { status, ..Response::ok(TEXT, format!("{line}\n")) }
     }
 
-    /// The way to another place, which may be told relative to this one.
+    /// A 303 redirect. The location may be relative.
     pub fn redirect(to: &str) -> Response {
         Response { status: Status::SEE_OTHER, ..Response::text(Status::OK, to) }
             .with("location", to)
     }
 
-    /// The same with another number.
+    /// Sets the status code.
     #[must_use]
     pub fn numbered(mut self, status: Status) -> Response {
         self.status = status;
         self
     }
 
-    /// The same with another header. A value that cannot be in a header is left out.
+    /// Adds a header. An invalid value is ignored.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: &str) -> Response {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -64,7 +64,7 @@ impl Response {
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
-        // What is said here is of this moment, and no browser is to guess what it is.
+        // Disable caching and content type sniffing.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.extend(self.more);

@@ -1,6 +1,6 @@
-//! From a path to its answer, and who gets it.
+//! Routing and access control.
 //!
-//! The rules that stand before every answer are here and nowhere else: protected mode, method, host name, user.
+//! All checks that precede a handler are here: protected mode, method, host name, user.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -10,43 +10,44 @@ use crate::request::Request;
 use crate::response::{Response, Status};
 use crate::server::Security;
 
-/// Who may ask for something.
+/// The access level of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Everybody who may connect: it tells nothing but whether all is well. Load balancers have no password and call us
-    /// as they like.
+    /// Any client that may connect, for health checks. Load balancers send no password and use
+    /// arbitrary host names.
     Anybody,
-    /// Who may read what `INFO` tells.
+    /// Users with permission to run `INFO`.
     Reader,
-    /// Everybody who calls us by one of our names. What answers has its own log-in, and takes POSTs with a body.
+    /// Any client that uses an allowed host name. The handler does its own authentication and
+    /// accepts POST bodies.
     Visitor,
 }
 
-/// An answer that may take a moment.
+/// The future returned by a handler.
 pub type Answer<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 
-/// A path that leads somewhere.
+/// Maps a path to a handler.
 pub struct Route<S> {
-    /// The whole path, or with a `*` at its end all that begin so.
+    /// An exact path, or a prefix followed by `*`.
     pub path: &'static str,
-    /// Who may ask.
+    /// The required access level.
     pub access: Access,
-    /// Answers.
+    /// The request handler.
     pub answer: for<'a> fn(&'a S, &'a Request) -> Answer<'a>,
 }
 
-/// Why somebody may not read something.
+/// The reason access was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// It has not said who it is, or not rightly.
+    /// Missing or invalid credentials.
     Unknown(&'static str),
-    /// It lacks the right.
+    /// The user lacks the permission.
     Forbidden(&'static str),
 }
 
-/// What is served on a port.
+/// The application served on an HTTP port.
 pub trait Site: Sized + Send + Sync + 'static {
-    /// All that there is.
+    /// The route table.
     fn routes(&self) -> &'static [Route<Self>];
 
     /// Whether the console's routes are served.
@@ -54,23 +55,24 @@ pub trait Site: Sized + Send + Sync + 'static {
         true
     }
 
-    /// Whether TLS is spoken.
+    /// The TLS configuration.
     fn security(&self) -> Security;
 
-    /// Whether somebody from there is served (protected mode).
+    /// Whether protected mode allows this address.
     fn lets_in(&self, peer: IpAddr) -> bool;
 
-    /// Whether this is one of our host names. Addresses, and names that nobody can register, need not be known.
+    /// Whether this host name is allowed. IP addresses and unregistrable names are always allowed
+    /// and need not match.
     fn is_called(&self, host: &str) -> bool;
 
-    /// Whether the sender may read what `INFO` tells.
+    /// Checks that the client has permission to run `INFO`.
     ///
     /// # Errors
-    /// Why not, for the sender.
+    /// The reason for the denial, which is sent to the client.
     fn admit(&self, request: &Request) -> Result<(), Refusal>;
 }
 
-/// Answers a request.
+/// Dispatches a request to its handler.
 pub(crate) async fn answer<S: Site>(site: &S, request: &Request) -> Response {
     match find(site, request) {
         Ok(route) => (route.answer)(site, request).await,
@@ -82,7 +84,7 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
     if !site.lets_in(request.peer) {
         return Err(Response::text(
             Status::FORBIDDEN,
-            "protected mode is on and no password is set: only this machine is served",
+            "protected mode is on and no password is set: only local clients are accepted",
         ));
     }
     let routes =
@@ -95,24 +97,24 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
     let takes_posts = found.is_some_and(|route| route.access == Access::Visitor);
     let allowed = if takes_posts { "GET, HEAD, POST" } else { "GET, HEAD" };
     if !allowed.split(", ").any(|method| request.method == method) {
-        let line = format!("known here: {allowed}");
+        let line = format!("allowed methods: {allowed}");
         return Err(Response::text(Status::METHOD_NOT_ALLOWED, &line).with("allow", allowed));
     }
     let Some(route) = found else {
         let paths: Vec<&str> = routes.map(|route| route.path).collect();
-        let line = format!("nothing is here; there are {}", paths.join(" "));
+        let line = format!("not found; available paths: {}", paths.join(" "));
         return Err(Response::text(Status::NOT_FOUND, &line));
     };
     if route.access == Access::Anybody {
         return Ok(route);
     }
-    // A page of somebody else's can have its own name point to this machine, and would then be let in by the browser.
-    // It cannot do so under a name that is ours.
+    // Prevent DNS rebinding: a foreign site can point its own name at this machine to pass the
+    // browser's same-origin check, but cannot use one of our names.
     let is_ours = |host: &str| is_unregistrable(host) || site.is_called(host);
     if !request.host.as_deref().is_none_or(is_ours) {
         return Err(Response::text(
             Status::MISDIRECTED_REQUEST,
-            "not known by this host name: use an address, or name it in http-hosts",
+            "unknown host name: use an IP address, or add the name to http-hosts",
         ));
     }
     if route.access == Access::Visitor {
@@ -128,8 +130,8 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
     }
 }
 
-/// Whether this is an address, or a name that nobody can register in the public DNS: one without a dot, as containers
-/// have, or below a domain that is reserved for private use.
+/// Whether this is an IP address or a name that cannot be registered in public DNS: a single label,
+/// as containers use, or a name under a domain reserved for private use.
 fn is_unregistrable(host: &str) -> bool {
     const PRIVATE: &[&str] = &["localhost", "local", "internal", "test", "home.arpa"];
     let host = host.strip_suffix('.').unwrap_or(host);

@@ -1,4 +1,4 @@
-//! Connections: accepted, secured, read with limits.
+//! The accept loop, TLS handshake and connection limits.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,35 +22,35 @@ use tokio::time::timeout;
 use crate::request::{Request, Sender};
 use crate::routes::{Site, answer};
 
-/// Connections at a time, on each address. When there are more, the oldest gives way: whoever does nothing with its
-/// connection keeps nobody out.
+/// Maximum concurrent connections per address. Beyond it the oldest is evicted, so idle connections
+/// cannot lock clients out.
 pub const CONNECTIONS_MAX: usize = 128;
-/// How long the head of a request may take, and how long a connection may be idle. Prometheus asks every 15 seconds and
-/// keeps its connection if it can.
+/// Timeout for reading a request head, and for idle connections. Prometheus scrapes every 15
+/// seconds and reuses its connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// The line of the request and its headers together.
+/// Maximum size of the request line plus headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
-/// How long a connection lasts at most: who does not read its answer is not waited for any longer.
+/// Maximum connection lifetime. Bounds the wait for a client that does not read its response.
 const LIFE_MAX: Duration = Duration::from_secs(600);
 
-/// How long, and how much of, what nobody wants to know is read when a connection ends.
+/// Time and size limits for discarding unread input before closing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAINED_BYTES_MAX: usize = 1 << 20;
 
 const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
-/// Whether TLS is spoken on a port.
+/// The TLS configuration of a port.
 #[derive(Debug, Clone)]
 pub struct Security {
-    /// The certificates, if it is.
+    /// The certificates, if TLS is enabled.
     pub tls: Option<Arc<Tls>>,
-    /// Whether those who do not speak it are served, too.
+    /// Whether plaintext connections are also accepted.
     pub plain: bool,
 }
 
-/// Serves those who connect, until the task ends.
+/// Accepts and serves connections until the task is cancelled.
 pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
     let (mut connections, mut spare) = (Connections::default(), SpareDescriptor::default());
     loop {
@@ -68,14 +68,15 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
             Err(error)
                 if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, FULL) > 0 => {}
             Err(error) => {
-                tracing::debug!(%error, "an HTTP connection was not accepted");
+                tracing::debug!(%error, "failed to accept an HTTP connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
 }
 
-/// The connections that there are, oldest first, and whether each carries an event stream. They end with it.
+/// Open connections, oldest first, and whether each carries an event stream. Dropping this aborts
+/// them.
 #[derive(Default)]
 struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
 
@@ -110,7 +111,7 @@ async fn connection<S: Site>(
     let mut wire = match timeout(HEAD_TIMEOUT, secure(&site.security(), stream)).await {
         Ok(Ok(wire)) => wire,
         Ok(Err(error)) => {
-            tracing::debug!(%peer, %error, "no HTTP connection came about");
+            tracing::debug!(%peer, %error, "HTTP connection setup failed");
             return;
         }
         Err(_) => return,
@@ -144,15 +145,16 @@ async fn connection<S: Site>(
         }
         Ok(())
     };
-    // What went wrong has been answered, as far as the other side listens.
+    // Any error response has already been sent, if possible.
     if let Ok(Err(error)) = timeout(LIFE_MAX, serving).await {
         tracing::debug!(%peer, %error, "an HTTP connection ended");
     }
-    // Who is still sending has had enough time to read the answer.
+    // Give a client that is still sending time to read the response.
     let _ = timeout(DRAIN_TIMEOUT, drain(&mut wire)).await;
 }
 
-/// Reads what is still sent, for a while. A connection that is closed before takes the answer with it that is on its way.
+/// Discards pending input. Closing with unread data would reset the connection and lose the
+/// in-flight response.
 async fn drain(wire: &mut Wire) {
     let (mut buffer, mut drained) = ([0; 1024], 0);
     while drained < DRAINED_BYTES_MAX {
@@ -163,7 +165,7 @@ async fn drain(wire: &mut Wire) {
     }
 }
 
-/// A message of TLS that begins a connection begins with this byte, and no method does.
+/// First byte of a TLS handshake record. No HTTP method starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 async fn secure(security: &Security, stream: TcpStream) -> io::Result<Wire> {
@@ -217,12 +219,12 @@ mod tests {
         address
     }
 
-    /// What comes back for these bytes, until the server closes the connection.
+    /// Sends a raw request and reads until the server closes the connection.
     async fn said(address: SocketAddr, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let (mut input, mut output) = stream.split();
         let mut answer = Vec::new();
-        // The server may have enough before all is sent.
+        // The server may close before the whole request is sent.
         let (_, _) = tokio::join!(output.write_all(request), input.read_to_end(&mut answer));
         String::from_utf8_lossy(&answer).into_owned()
     }

@@ -1,15 +1,16 @@
-//! From CBOR (RFC 8949) to JSON text, as far as Redis's module writes it.
+//! Converts CBOR (RFC 8949) to JSON text. Supports the subset that Redis's module writes.
 //!
-//! Arrays of numbers of one kind may come as bytes with a tag that says how they lie there (RFC 8746).
+//! Homogeneous numeric arrays may be encoded as typed arrays: byte strings tagged with their layout
+//! (RFC 8746).
 
 use crate::DEPTH_MAX;
 use crate::payload::push_double;
 use crate::write::write_quoted;
 
-/// Bytes that are no text, and no value of JSON without a tag.
+/// Major type of a byte string, which has no JSON equivalent unless tagged.
 const BYTES: u8 = 2;
 
-/// The text of the one value that the bytes hold; `None` if they are something else.
+/// Converts exactly one CBOR value to JSON text. Returns `None` for any other input.
 pub(crate) fn to_text(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut reader = Reader { rest: bytes, text: Vec::with_capacity(bytes.len()) };
     reader.value(0)?;
@@ -28,7 +29,8 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    /// The kind of the next item, and its argument: a number, a length, a tag.
+    /// Reads an item header: major type, additional information, and argument (a number, length or
+    /// tag).
     fn head(&mut self) -> Option<(u8, u8, u64)> {
         let first = self.take(1)?[0];
         let (kind, size) = (first >> 5, first & 31);
@@ -38,7 +40,7 @@ impl<'a> Reader<'a> {
                 let bytes = self.take(1 << (size - 24))?;
                 bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
             }
-            // Items whose end is marked are not written.
+            // Redis does not write indefinite-length items.
             _ => return None,
         };
         Some((kind, size, argument))
@@ -94,7 +96,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// An array of numbers of one kind, each in as many bytes.
+    /// Reads a typed array of fixed-width numbers.
     fn numbers(&mut self, tag: u64) -> Option<()> {
         let (BYTES, _, len) = self.head()? else { return None };
         let bytes = self.take(len)?;
@@ -110,7 +112,7 @@ impl<'a> Reader<'a> {
             84 => self.floats(bytes, |bytes| half(u16::from_le_bytes(bytes))),
             85 => self.floats(bytes, f32::from_le_bytes),
             86 => self.each(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text)),
-            // Redis's own number, for the upper halves of such floats.
+            // Redis's private tag for bfloat16.
             0x1_0000 => self.floats(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
             _ => None,
         }
@@ -122,7 +124,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// In the fewest digits that tell a number from others of 32 bits: it was typed so.
+    /// Writes the shortest digits that round-trip as `f32`, to reproduce the original input.
     fn floats<const N: usize>(&mut self, bytes: &[u8], read: fn([u8; N]) -> f32) -> Option<()> {
         self.each(bytes, |bytes, text| match read(bytes) {
             number if number.is_finite() => {
@@ -148,12 +150,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The number that 16 bits are in IEEE 754.
+/// Decodes an IEEE 754 half-precision float.
 fn half(bits: u16) -> f32 {
     let sign = u32::from(bits >> 15) << 31;
     let (exponent, fraction) = (u32::from(bits >> 10 & 31), u32::from(bits & 0x3ff));
     match exponent {
-        // Below the smallest exponent the fraction counts in steps of 2^-24.
+        // Subnormal: the fraction is in units of 2^-24.
         0 => f32::from_bits(sign | (fraction as f32 * f32::from_bits(103 << 23)).to_bits()),
         31 => f32::from_bits(sign | 0xff << 23 | fraction << 13),
         _ => f32::from_bits(sign | (exponent + 112) << 23 | fraction << 13),

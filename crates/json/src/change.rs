@@ -1,7 +1,7 @@
-//! Changes to a document: collected while it is read, then made all at once.
+//! Document changes, collected during traversal and then applied as a batch.
 //!
-//! One change moves the bytes behind it and corrects the lengths of the containers around it. Several
-//! copy the document once, however many they are.
+//! A single change shifts the following bytes and updates the lengths of the enclosing containers.
+//! Multiple changes copy the document once.
 
 use std::cmp::Reverse;
 use std::iter::Peekable;
@@ -13,7 +13,7 @@ use crate::value::{self, Members, Number, Value, size_at};
 use crate::write::text_len_max;
 use crate::{BYTES_MAX, DEPTH_MAX};
 
-/// The document would break a limit. It is as it was.
+/// The change would exceed a limit. The document is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// See [`DEPTH_MAX`].
@@ -27,74 +27,75 @@ pub enum ChangeError {
     TooLong(usize),
 }
 
-/// Stands for the container of the whole document.
+/// Sentinel value for the root's container.
 const NO_CONTAINER: u32 = u32::MAX;
 
-/// Bytes of a container that others replace.
+/// Replacement of a byte range within a container.
 #[derive(Debug, Clone)]
 struct Patch {
     container: u32,
     at: u32,
     remove: u32,
     insert: Range<usize>,
-    /// How many members the container gains.
+    /// Change in the container's member count.
     members: i64,
-    /// How many containers lie in one another in what is inserted.
+    /// Nesting depth of the inserted value.
     depth: usize,
 }
 
-/// Changes to one document. Places in them are those of the document before all of them.
+/// A batch of changes to one document. All locations refer to the unmodified document.
 ///
-/// Of two changes where one removes what the other changes, the outer one counts.
+/// If one change removes a value that another modifies, the outer change wins.
 #[derive(Debug, Default)]
 pub struct Changes {
     patches: Vec<Patch>,
     inserted: Vec<u8>,
     text_bytes_max: Option<usize>,
-    /// More was to be inserted than a document can have.
+    /// The inserted data exceeded the maximum document size.
     is_too_large: bool,
 }
 
 impl Changes {
-    /// Changes after which the document's text has at most so many bytes.
+    /// Creates a batch that limits the resulting document's serialized size to `text_bytes_max`.
     pub fn within(text_bytes_max: usize) -> Changes {
         Changes { text_bytes_max: Some(text_bytes_max), ..Changes::default() }
     }
 
-    /// Whether there is none.
+    /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         self.patches.is_empty()
     }
 
-    /// Puts another value, packed, in the place of this one.
+    /// Replaces a value with a packed value.
     pub fn replace(&mut self, document: &Document, place: Place, packed: &[u8]) {
         let begin = self.inserted.len();
         self.extend(packed);
         self.put(document, place, begin, depth(packed, 0));
     }
 
-    /// Puts a number in the place of this value.
+    /// Replaces a value with a number.
     pub fn replace_number(&mut self, document: &Document, place: Place, number: Number) {
         let begin = self.inserted.len();
         value::push_number(&mut self.inserted, number);
         self.put(document, place, begin, 0);
     }
 
-    /// Puts `true` or `false` in the place of this value.
+    /// Replaces a value with a boolean.
     pub fn replace_bool(&mut self, document: &Document, place: Place, is_true: bool) {
         let begin = self.inserted.len();
         value::push_bool(&mut self.inserted, is_true);
         self.put(document, place, begin, 0);
     }
 
-    /// Puts a string in the place of this value.
+    /// Replaces a value with a string.
     pub fn replace_string(&mut self, document: &Document, place: Place, text: &str) {
         let begin = self.inserted.len();
         value::push_string(&mut self.inserted, text.as_bytes());
         self.put(document, place, begin, 0);
     }
 
-    /// Takes bytes that are inserted. There may be many places for a large value.
+    /// Buffers bytes to insert, up to the size limit: a large value may be inserted at many
+    /// locations.
     fn extend(&mut self, packed: &[u8]) {
         if self.inserted.len() + packed.len() <= BYTES_MAX {
             self.inserted.extend_from_slice(packed);
@@ -116,7 +117,7 @@ impl Changes {
 
     /// Removes a member from its array or object. The whole document cannot be removed this way.
     pub fn remove(&mut self, document: &Document, place: Place) {
-        assert!(!place.is_root(), "a document without a value");
+        assert!(!place.is_root(), "cannot remove the root");
         let end = place.at as usize + document.at(place).size();
         self.patches.push(Patch {
             container: place.parent,
@@ -174,7 +175,7 @@ impl Changes {
         });
     }
 
-    /// Removes all elements of an array but these.
+    /// Trims an array to the given range.
     pub fn keep(&mut self, document: &Document, array: Place, kept: Range<usize>) {
         let mut rest = members(document, array);
         let (begin, end, count) = (rest.position(), rest.end(), rest.len());
@@ -201,7 +202,7 @@ impl Changes {
         removed(rest.position(), end, count - kept.end);
     }
 
-    /// Makes the changes.
+    /// Applies the changes.
     pub fn apply(mut self, document: &mut Document) -> Result<(), ChangeError> {
         if self.patches.len() > 1 {
             self.patches = without_covered(std::mem::take(&mut self.patches));
@@ -238,10 +239,10 @@ impl Changes {
 }
 
 fn members(document: &Document, container: Place) -> Members<'_> {
-    document.at(container).members().expect("callers ask an array or object")
+    document.at(container).members().expect("callers pass an array or object")
 }
 
-/// How many containers lie in one another at `at`, itself included.
+/// Nesting depth of the value at `at`, including itself.
 pub(crate) fn depth(bytes: &[u8], at: usize) -> usize {
     let members = Value { bytes, at }.members();
     members.map_or(0, |members| {
@@ -249,9 +250,9 @@ pub(crate) fn depth(bytes: &[u8], at: usize) -> usize {
     })
 }
 
-/// The changes in the order of the document, without those to what another removes.
+/// Sorts the patches in document order and drops any inside a range that another removes.
 fn without_covered(mut patches: Vec<Patch>) -> Vec<Patch> {
-    // What is added at the end of a container comes before what changes in the next one.
+    // An append to a container sorts before changes in the next container.
     patches.sort_by_key(|patch| (patch.at, Reverse(patch.container), patch.remove));
     let mut covered = 0..0;
     patches.retain(|patch| {
@@ -266,19 +267,19 @@ fn without_covered(mut patches: Vec<Patch>) -> Vec<Patch> {
     patches
 }
 
-/// A container around a change: where it is, where it ends, how many members it has.
+/// A container that encloses a change: its offset, end and member count.
 struct Around {
     at: usize,
     end: usize,
     count: usize,
 }
 
-/// The containers around the one at `container`, from the whole document to itself.
+/// Returns the containers from the root down to `container`, inclusive.
 fn all_around(bytes: &[u8], container: usize) -> Vec<Around> {
     let mut around = Vec::with_capacity(8);
     let mut at = 0;
     loop {
-        let mut members = Value { bytes, at }.members().expect("it contains others");
+        let mut members = Value { bytes, at }.members().expect("an ancestor is a container");
         around.push(Around { at, end: members.end(), count: members.len() });
         if at == container {
             return around;
@@ -288,7 +289,7 @@ fn all_around(bytes: &[u8], container: usize) -> Vec<Around> {
                 let at = member.value.at;
                 (container < at + member.value.size()).then_some(at)
             })
-            .expect("it contains the container");
+            .expect("one member encloses the container");
     }
 }
 
@@ -306,7 +307,8 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
     let old_len = bytes.len();
     let new_len = old_len - remove + insert.len();
     if new_len > old_len {
-        // Documents that grow grow again; an eighth more is what the allocator would round up to.
+        // Further growth is likely. An extra eighth is about what the allocator would round up to
+        // anyway.
         if new_len > bytes.capacity() {
             bytes.reserve_exact(new_len - old_len + new_len / 8);
         }
@@ -339,10 +341,10 @@ struct Rebuild<'a, I: Iterator<Item = &'a Patch>> {
 }
 
 impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
-    /// Copies the array or object at `at`, in which something changes.
+    /// Copies the array or object at `at`, which contains at least one patch.
     fn container(&mut self, at: usize, level: usize) -> Result<(), ChangeError> {
         let source = Value { bytes: self.from, at };
-        let members = source.members().expect("something changes in it");
+        let members = source.members().expect("only containers are patched");
         let end = members.end();
         let mut count = members.len() as i64;
         let mut copied = members.position();
@@ -376,7 +378,8 @@ impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
         value::end_container(self.to, begin, end, count as usize);
         Ok(())
     }
-    /// The member that the container lies in, of those from `next` on: where its value begins, and ends.
+    /// Finds the member enclosing `container`, starting at `next`. Returns the start and end of its
+    /// value.
     fn child_around(&self, mut next: usize, container: usize, is_object: bool) -> (usize, usize) {
         loop {
             let at = if is_object { next + size_at(self.from, next) } else { next };

@@ -1,4 +1,4 @@
-//! A document: one value and all that is in it, in one piece of memory.
+//! A JSON document, stored in one contiguous buffer.
 
 use crate::change::ChangeError;
 use crate::parse::{ParseError, parse};
@@ -13,38 +13,38 @@ pub struct Document {
 }
 
 impl Document {
-    /// Reads a JSON text.
+    /// Parses JSON text.
     pub fn parse(text: &str) -> Result<Document, ParseError> {
         parse(text).map(Document::from_packed)
     }
 
-    /// The document that these bytes are: from [`parse`] or [`Value::packed`].
+    /// Wraps packed bytes from [`parse`] or [`Value::packed`].
     pub fn from_packed(mut bytes: Vec<u8>) -> Document {
         bytes.shrink_to_fit();
         Document { bytes }
     }
 
-    /// The document, if its text has at most so many bytes.
+    /// Returns the document if its serialized size is at most `text_bytes_max`.
     ///
     /// # Errors
-    /// When it is longer.
+    /// If the limit is exceeded.
     pub fn within(self, text_bytes_max: usize) -> Result<Document, ChangeError> {
         let is_short = text_len_max(self.bytes.len()) <= text_bytes_max
             || text_len(self.root(), &mut Vec::new()) <= text_bytes_max;
         if is_short { Ok(self) } else { Err(ChangeError::TooLong(text_bytes_max)) }
     }
 
-    /// All of it.
+    /// The root value.
     pub fn root(&self) -> Value<'_> {
         Value { bytes: &self.bytes, at: 0 }
     }
 
-    /// What lies at a place that a path has found.
+    /// The value at a location matched by a path.
     pub fn at(&self, place: Place) -> Value<'_> {
         Value { bytes: &self.bytes, at: place.at as usize }
     }
 
-    /// The places in order, without repetitions and without those that lie in others of them.
+    /// Sorts the locations, dropping duplicates and any nested inside another.
     pub fn outermost(&self, mut places: Vec<Place>) -> Vec<Place> {
         places.sort_unstable();
         let mut end = 0;
@@ -58,14 +58,14 @@ impl Document {
         places
     }
 
-    /// Its text, without any space.
+    /// Serializes to compact JSON.
     pub fn to_text(&self) -> Vec<u8> {
         let mut text = Vec::with_capacity(self.bytes.len() * 3 / 2);
         write(self.root(), &Format::default(), 0, &mut text);
         text
     }
 
-    /// Bytes that it has reserved.
+    /// Allocated size in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }

@@ -1,8 +1,8 @@
-//! Arrays of numbers that were computed with fewer bits than a double has: `FPHA` of `JSON.SET`.
+//! Reduced-precision numeric arrays: the `FPHA` option of `JSON.SET`.
 
 use crate::value::{self, Number, Value, ValueRef};
 
-/// A kind of floating-point number.
+/// A floating-point format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FloatKind {
     /// 8 bits of exponent, 7 of fraction.
@@ -15,17 +15,17 @@ pub enum FloatKind {
     Fp64,
 }
 
-/// A number is beyond all of this kind.
+/// A number is out of range for the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR value out of range for {}", .0.name())]
 pub struct FloatOverflow(FloatKind);
 
 impl FloatKind {
-    /// Every kind.
+    /// All formats.
     pub const ALL: [FloatKind; 4] =
         [FloatKind::Bf16, FloatKind::Fp16, FloatKind::Fp32, FloatKind::Fp64];
 
-    /// What clients call it.
+    /// The name used in commands.
     pub const fn name(self) -> &'static str {
         match self {
             FloatKind::Bf16 => "BF16",
@@ -35,8 +35,7 @@ impl FloatKind {
         }
     }
 
-    /// The nearest number of this kind, as the double with the fewest digits that tell it from others of 32
-    /// bits.
+    /// Rounds to this format. Returns the double with the shortest digits that round-trip as `f32`.
     fn nearest(self, number: f64) -> Result<f64, FloatOverflow> {
         let (fraction_bits, exponent_min, exponent_max) = match self {
             FloatKind::Bf16 => (7, -126, 127),
@@ -57,10 +56,10 @@ impl FloatKind {
     }
 }
 
-/// The packed value with the numbers of all arrays that hold nothing else as floats of this kind.
+/// Returns the packed value with every all-numeric array rounded to the format `kind`.
 ///
 /// # Errors
-/// When one of them is too large for it.
+/// If a number is out of range for the format.
 pub fn with_floats(value: Value<'_>, kind: FloatKind) -> Result<Vec<u8>, FloatOverflow> {
     let mut out = Vec::with_capacity(value.size());
     write_into(value, kind, &mut out)?;

@@ -1,12 +1,12 @@
-//! JSON documents, each in one piece of memory: reading and writing text, paths, changes in place.
+//! JSON documents in contiguous buffers: parsing, serialization, paths and in-place updates.
 //!
-//! A [`Document`] is the value of a key. [`Path`]s find [`Place`]s in it, and [`Changes`] change what
-//! is there. Files and dumps hold documents as Redis's module writes them. The crate knows no keys,
-//! commands or replies.
+//! A [`Document`] is the value of a key. [`Path`]s match [`Location`]s in it, and [`Changes`]
+//! modify the values there. Files and dumps use the format of Redis's module. The crate is
+//! independent of keys, commands and replies.
 //!
 //! **Invariants:** A document is never deeper than [`DEPTH_MAX`], so recursion over it is safe.
-//! Strings are UTF-8. The names in an object differ. What a path may cost is bounded by the size of the
-//! document.
+//! Strings are UTF-8. Member names are unique within an object. The cost of evaluating a path is
+//! bounded by the document's size.
 
 mod cbor;
 mod change;
@@ -34,8 +34,8 @@ pub use payload::{TYPE_NAME, VERSION};
 pub use value::{Member, Members, Number, Value, ValueRef};
 pub use write::{Format, write, write_quoted};
 
-/// How many arrays and objects may lie in one another. Redis has the same limit for texts.
+/// Maximum nesting depth. Redis has the same limit when parsing.
 pub const DEPTH_MAX: usize = 127;
 
-/// How many bytes a document may have in memory.
+/// Maximum in-memory size of a document, in bytes.
 pub const BYTES_MAX: usize = 1 << 30;

@@ -1,14 +1,14 @@
-//! Finding many members of one object by their names.
+//! Repeated lookup of object members by name.
 
 use crate::value::{Member, Members};
 
-/// From so many members on, names are sorted instead of gone through for each.
+/// Minimum member count for using binary search instead of a linear scan.
 const SORTED_MIN: usize = 16;
 
-/// The members of an object, ready for many searches.
+/// A lookup index over an object's members.
 pub(crate) struct Index<'a> {
     members: Members<'a>,
-    /// By name; empty for a small object.
+    /// Sorted by name; empty for a small object.
     sorted: Vec<Member<'a>>,
 }
 

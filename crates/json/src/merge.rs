@@ -6,16 +6,17 @@ use crate::members::Index;
 use crate::path::Place;
 use crate::value::{self, Value, ValueRef};
 
-/// Members of a patch that are looked for one by one. With more, the object is written anew.
+/// Maximum number of patch members to look up individually. With more, the object is rewritten.
 const LOOKED_FOR_MAX: usize = 16;
-/// So is a small object: that is one change, and several would copy the document.
+/// Objects up to this size are always rewritten: that is a single change, whereas several would
+/// copy the document.
 const REWRITTEN_BYTES_MAX: usize = 256;
 
-/// Merges a patch into the values at these places. Of two where one lies in the other, both get it.
-/// `text_bytes_max` is as for [`Changes::within`].
+/// Merges a patch into the values at these locations, including nested ones. `text_bytes_max` is as
+/// for [`Changes::within`].
 ///
 /// # Errors
-/// When the document would break a limit. It is then as it was.
+/// If the document would exceed a limit. It is left unchanged.
 pub fn merge_at(
     document: &mut Document,
     mut places: Vec<Place>,
@@ -44,7 +45,8 @@ pub fn merge_at(
     changes.apply(document)
 }
 
-/// What a patch changes at a place. A small one leaves the other members of an object where they are.
+/// Collects a patch's changes at one location. A small patch leaves an object's other members in
+/// place.
 fn note_changes(document: &Document, place: Place, patch: Value<'_>, changes: &mut Changes) {
     let target = document.at(place);
     let (old, new) = match (target.get(), patch.get()) {
@@ -67,8 +69,8 @@ fn note_changes(document: &Document, place: Place, patch: Value<'_>, changes: &m
     }
 }
 
-/// The packed value that `target` becomes by `patch`. A patch that is `null` gives `null`: what it means
-/// in an object, that a member goes, is for whoever has that object.
+/// Applies `patch` to `target` and returns the packed result. A `null` patch yields `null`;
+/// removing the member from its parent object is up to the caller.
 pub fn merge(target: Option<Value<'_>>, patch: Value<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(patch.size() + target.map_or(0, Value::size));
     merge_into(target, patch, &mut out);

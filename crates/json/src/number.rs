@@ -1,10 +1,10 @@
-//! Numbers: comparing them and calculating with them.
+//! Number comparison and arithmetic.
 
 use std::cmp::Ordering;
 
 use crate::value::Number;
 
-/// What a number is changed by.
+/// An arithmetic operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// `JSON.NUMINCRBY`
@@ -15,13 +15,13 @@ pub enum Operation {
     Power,
 }
 
-/// Why there is no result.
+/// An arithmetic error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NumberError {
-    /// An integer would have become a rounded one.
+    /// The integer result does not fit in an `i64`.
     #[error("ERR result is out of the range of 64-bit integers")]
     Overflow,
-    /// No JSON text can say it.
+    /// The result is infinite or NaN, which JSON cannot represent.
     #[error("ERR result is not a number")]
     NotFinite,
 }
@@ -47,7 +47,8 @@ impl Number {
         }
     }
 
-    /// The number changed by another. Two integers give an integer.
+    /// Applies an arithmetic operation. Two `i64` operands yield an integer, except for a negative
+    /// exponent.
     pub fn apply(self, operation: Operation, by: Number) -> Result<Number, NumberError> {
         if let (Number::Int(a), Number::Int(b)) = (self, by) {
             let result = match operation {
@@ -79,7 +80,7 @@ fn power(base: i64, exponent: i64) -> Option<i64> {
     }
 }
 
-/// How two numbers compare by value, whatever they were written as.
+/// Compares two numbers by value, regardless of representation.
 pub(crate) fn compare(a: Number, b: Number) -> Ordering {
     match (a, b) {
         (Number::Int(a), Number::Int(b)) => a.cmp(&b),

@@ -1,12 +1,12 @@
-//! From JSON text to a packed value, in one pass and without recursion.
+//! Single-pass, non-recursive parser from JSON text to a packed value.
 //!
-//! Clients read the texts and positions of errors, so they are those of the parser that Redis has.
+//! Error messages and positions are visible to clients, so they match Redis's parser.
 
 use crate::DEPTH_MAX;
 use crate::value::{self, Number};
 use crate::write::plain_length;
 
-/// What is wrong with a text, and where.
+/// A syntax error and its position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at line {line} column {column}")]
 pub struct ParseError {
@@ -24,12 +24,12 @@ struct Open {
     is_object: bool,
     is_wide: bool,
     count: usize,
-    /// One bit for each name so far, by a rough hash: a name whose bit is new is new.
+    /// A 64-bit Bloom filter of the names so far: an unset bit means the name is new.
     names: u64,
     has_duplicates: bool,
 }
 
-/// Reads one JSON text, with nothing but space around it, as the packed bytes of its value.
+/// Parses one JSON value, optionally surrounded by whitespace, into packed bytes.
 pub fn parse(text: &str) -> Result<Vec<u8>, ParseError> {
     let mut parser = Parser {
         text: text.as_bytes(),
@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> Result<Vec<u8>, ParseError> {
     Ok(parser.out)
 }
 
-/// An error and the number of bytes up to and with the one that is wrong.
+/// An error message and the offset just past the offending byte.
 type Fault = (&'static str, usize);
 
 struct Parser<'a> {
@@ -59,7 +59,7 @@ impl Parser<'_> {
         ParseError { what, line, column: before.len() - begin }
     }
 
-    /// The next byte that is no space, without taking it.
+    /// Skips whitespace and returns the next byte without consuming it.
     #[inline]
     fn peek(&mut self) -> Option<u8> {
         loop {
@@ -104,7 +104,8 @@ impl Parser<'_> {
         Ok(false)
     }
 
-    /// What follows a value: ends containers. Returns whether another value comes.
+    /// Consumes the closing brackets and comma after a value. Returns whether another value
+    /// follows.
     fn after_value(&mut self) -> Result<bool, Fault> {
         loop {
             self.make_room();
@@ -112,7 +113,7 @@ impl Parser<'_> {
                 return Ok(false);
             }
             let next = self.peek();
-            let open = self.open.last_mut().expect("something is open");
+            let open = self.open.last_mut().expect("a container is open");
             open.count += 1;
             let is_object = open.is_object;
             match (next, is_object) {
@@ -133,7 +134,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Begins a container. Returns whether a member comes next; an empty one has ended again.
+    /// Opens a container. Returns whether a member follows; an empty container is closed
+    /// immediately.
     fn begin(&mut self, is_object: bool) -> Result<bool, Fault> {
         if self.open.len() == DEPTH_MAX {
             return self.wrong("recursion limit exceeded");
@@ -166,7 +168,7 @@ impl Parser<'_> {
 
     fn end(&mut self) {
         self.at += 1;
-        let mut open = self.open.pop().expect("something is open");
+        let mut open = self.open.pop().expect("a container is open");
         let is_unsure = open.is_object && open.count > 64;
         if open.has_duplicates || is_unsure && has_duplicates(&self.out, open.at) {
             open.count = drop_duplicates(&mut self.out, &open);
@@ -185,7 +187,8 @@ impl Parser<'_> {
         let begin = self.out.len();
         self.string()?;
         let open = self.open.last_mut().expect("an object is open");
-        // From 64 on the bits tell nothing; then all names are compared at the end.
+        // Beyond 64 members the filter is saturated, so all names are compared when the object
+        // closes.
         if open.count < 64 && !open.has_duplicates {
             let bit = 1 << rough_hash(value::string_at(&self.out, begin));
             open.has_duplicates = open.names & bit != 0 && is_there(&self.out, open, begin);
@@ -201,8 +204,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Gives all open containers wide headers as soon as one of them needs it. So what was read moves
-    /// a few times at most, and not once for each of its ancestors.
+    /// Widens the headers of all open containers as soon as one needs it, so parsed data moves a
+    /// few times at most instead of once per ancestor.
     #[inline]
     fn make_room(&mut self) {
         let Some(open) = self.open.last() else { return };
@@ -222,7 +225,7 @@ impl Parser<'_> {
             self.out.copy_within(members..end, members + shift);
             end = members;
             shift -= MORE;
-            // Its header moves with the members of the one around it.
+            // The header moves with the parent's members.
             value::mark_wide(&mut self.out, open.at);
             open.is_wide = true;
             open.at += shift;
@@ -298,7 +301,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Reads the rest of a string behind its quotation mark.
+    /// Parses a string after its opening quote.
     fn string(&mut self) -> Result<(), Fault> {
         let begin = self.at;
         let len = plain_length(&self.text[begin..]);
@@ -351,7 +354,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Reads what follows `\u`: four digits, or two times four for what lies beyond the first 65,536.
+    /// Parses the rest of a `\u` escape: four hex digits, or a surrogate pair.
     fn scalar(&mut self) -> Result<char, Fault> {
         let first = self.four_digits()?;
         if let Some(scalar) = char::from_u32(first) {
@@ -387,7 +390,7 @@ impl Parser<'_> {
     }
 }
 
-/// The integer that this text is, if it fits into 64 bits. Minus zero is none.
+/// Parses an integer that fits in 64 bits. Returns `None` for negative zero.
 fn integer(text: &[u8], is_negative: bool) -> Option<Number> {
     let digits = &text[usize::from(is_negative)..];
     if digits.len() > 20 {
@@ -403,21 +406,21 @@ fn integer(text: &[u8], is_negative: bool) -> Option<Number> {
     Some(i64::try_from(magnitude).map_or(Number::Uint(magnitude), Number::Int))
 }
 
-/// Some number below 64 that differs for most names.
+/// A cheap hash in `0..64`.
 fn rough_hash(name: &[u8]) -> u32 {
     let (first, last) = (name.first().copied(), name.last().copied());
     let ends = u32::from(first.unwrap_or(0)) * 7 + u32::from(last.unwrap_or(0)) * 13;
     (ends + name.len() as u32) % 64
 }
 
-/// Whether the object has the name that begins at `name`, its last, already.
+/// Whether the object's last name, at offset `name`, duplicates an earlier one.
 #[cold]
 fn is_there(out: &[u8], open: &Open, name: usize) -> bool {
     let wanted = value::string_at(out, name);
     names(out, open.at, name).any(|(at, _)| value::string_at(out, at) == wanted)
 }
 
-/// Where the members of the object at `at`, which ends at `end`, have their names and values.
+/// Iterates over the name and value offsets of the object in `at..end`.
 fn names(out: &[u8], at: usize, end: usize) -> impl Iterator<Item = (usize, usize)> {
     let is_wide = value::is_wide(out, at);
     let mut next = at + if is_wide { value::WIDE_HEADER } else { value::NARROW_HEADER };
@@ -438,14 +441,14 @@ fn has_duplicates(out: &[u8], at: usize) -> bool {
     found.windows(2).any(|two| two[0] == two[1])
 }
 
-/// Of members with the same name the last value counts, at the place of the first. Returns how many
-/// are left.
+/// Deduplicates members by name, keeping the last value at the first position. Returns the
+/// remaining count.
 fn drop_duplicates(out: &mut Vec<u8>, open: &Open) -> usize {
     let bytes: &[u8] = out;
     let members: Vec<(usize, usize)> = names(bytes, open.at, bytes.len()).collect();
     let mut by_name: Vec<usize> = (0..members.len()).collect();
     by_name.sort_by_key(|index| value::string_at(bytes, members[*index].0));
-    // For each member that stays, whose value it gets.
+    // For each retained member, the index of the member that supplies its value.
     let mut values = vec![None; members.len()];
     let same = |a: &usize, b: &usize| {
         value::string_at(bytes, members[*a].0) == value::string_at(bytes, members[*b].0)

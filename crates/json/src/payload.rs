@@ -1,13 +1,13 @@
-//! Documents in dumps and files, as Redis's module writes them.
+//! Document serialization for dumps and RDB files, in the format of Redis's module.
 //!
-//! Every version ends as a text that is parsed like a client's, so whatever a stranger writes meets the
-//! same limits.
+//! Every encoding version is converted to JSON text and parsed like client input, so untrusted
+//! payloads are subject to the same limits.
 //!
 //! ```text
-//! 0   a tree: a number for the type, then its value; containers say how many members follow
+//! 0   a tree: a type code, then the value; containers start with their member count
 //! 2   the text; a number, and if it is not 0 two strings about an index
 //! 3   the text
-//! 4   the same as CBOR
+//! 4   the document as CBOR
 //! ```
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
@@ -17,29 +17,29 @@ use crate::document::Document;
 use crate::write::write_quoted;
 use crate::{BYTES_MAX, DEPTH_MAX};
 
-/// The name of the type in Redis's module, which is also what `TYPE` says.
+/// The type name in Redis's module, also returned by `TYPE`.
 pub const TYPE_NAME: &str = "ReJSON-RL";
 
-/// The version of the form in which documents are written.
+/// The encoding version used for writing.
 pub const VERSION: u64 = 3;
 
 const INVALID: InvalidParts = InvalidParts("a JSON document");
 
 impl Document {
-    /// Writes it in the form of [`VERSION`].
+    /// Serializes the document in encoding [`VERSION`].
     pub fn save(&self, out: &mut impl WriteParts) {
         out.string(&self.to_text());
     }
 
-    /// Whether documents in this version of the form can be read.
+    /// Whether this encoding version is supported.
     pub fn reads(version: u64) -> bool {
         matches!(version, 0 | 2..=4)
     }
 
-    /// Reads a document in a version that [`Document::reads`] names.
+    /// Deserializes a document in a version that [`Document::reads`] accepts.
     ///
     /// # Errors
-    /// When these are not the parts of one.
+    /// If the payload is not a valid document.
     pub fn load<R: ReadParts>(version: u64, input: &mut R) -> Result<Document, R::Error> {
         let text = match version {
             0 => {
@@ -68,13 +68,13 @@ const OBJECT: u64 = 0x20;
 const ARRAY: u64 = 0x40;
 const MEMBER: u64 = 0x80;
 
-/// Appends the text of a value in the form of version 0.
+/// Converts a version 0 value to JSON and appends it to `text`.
 fn read_tree<R: ReadParts>(
     input: &mut R,
     text: &mut Vec<u8>,
     level: usize,
 ) -> Result<(), R::Error> {
-    // Text that is longer than its parts is made of few bytes only: nobody needs it.
+    // Bounds the recursion and the output, which can be larger than the payload.
     if level > DEPTH_MAX || text.len() > BYTES_MAX {
         return Err(INVALID.into());
     }
@@ -113,7 +113,7 @@ fn read_tree<R: ReadParts>(
     Ok(())
 }
 
-/// Appends a double; what JSON has no words for becomes `null`.
+/// Appends a double. Non-finite values become `null`.
 pub(crate) fn push_double(number: f64, text: &mut Vec<u8>) {
     if number.is_finite() {
         text.extend_from_slice(ryu::Buffer::new().format_finite(number).as_bytes());

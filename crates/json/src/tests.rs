@@ -1,11 +1,11 @@
-//! Documents against a plain tree: the same text, the same places, the same changes.
+//! Differential tests of serialization, paths and changes against a simple tree model.
 
 use proptest::prelude::*;
 
 use crate::value::Number;
 use crate::{Changes, Document, Path, Place, parse};
 
-/// A value as everybody would write it.
+/// The reference model of a JSON value.
 #[derive(Debug, Clone, PartialEq)]
 enum Tree {
     Scalar(String),
@@ -105,7 +105,7 @@ impl Tree {
     }
 }
 
-/// A step of a path, and its text.
+/// A path selector in the model.
 #[derive(Debug, Clone)]
 enum Wanted {
     All,
@@ -146,7 +146,7 @@ fn steps(random: &mut Random) -> (Vec<(bool, Wanted)>, String) {
     (steps.collect(), text)
 }
 
-/// All places by the plainest rules: routes of indexes from the root.
+/// Reference path evaluation. Each match is a list of child indexes from the root.
 fn find(tree: &Tree, route: &[usize], steps: &[(bool, Wanted)], found: &mut Vec<Vec<usize>>) {
     let Some(((is_deep, wanted), rest)) = steps.split_first() else {
         found.push(route.to_vec());
@@ -186,7 +186,8 @@ fn text_at(document: &Document, place: Place) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Makes one kind of change at some places, here and there. Returns what was said of it.
+/// Applies one kind of change at some locations in both the document and the model. Returns its
+/// description.
 fn change(
     random: &mut Random,
     tree: &mut Tree,
@@ -199,7 +200,7 @@ fn change(
     let kind = random.below(6);
     let (from, to) = (random.below(4), random.below(8));
     let name = format!("new {}", random.below(usize::MAX));
-    // Backwards, so that routes stay right; what lies deeper goes before what it lies in.
+    // Reverse order keeps the routes valid and changes children before their parents.
     for (route, place) in places.iter().rev() {
         let here = tree.at_mut(route);
         match (kind, here) {
@@ -332,7 +333,7 @@ fn of_equal_names_the_last_value_counts() {
         (r#"{"a":1,"a":2,"b":3}"#.to_owned(), r#"{"a":2,"b":3}"#.to_owned()),
         (r#"{"b":{"a":1,"c":0,"a":[]}}"#.to_owned(), r#"{"b":{"a":[],"c":0}}"#.to_owned()),
         {
-            // So many that names are compared in another way.
+            // Enough members to use the other duplicate check.
             let members = |to: usize| (0..to).map(|name| format!("\"{name}\":{}", name % 100));
             let many: Vec<_> = members(100).chain(members(100)).chain(members(90)).collect();
             let once: Vec<_> = members(100).collect();
@@ -439,7 +440,7 @@ fn patches_merge() {
     }
 }
 
-/// Objects whose members often have the same names.
+/// Generates objects that often share member names.
 fn alike_objects() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![Just("null".to_owned()), Just("[1]".to_owned()), "\"x{0,200}\""];
     leaf.prop_recursive(4, 40, 4, |inner| {

@@ -1,4 +1,4 @@
-//! How a value lies in memory, and how it is read.
+//! The packed in-memory layout of values, and its accessors.
 //!
 //! ```text
 //! tag                                        null, false, true, an integer from -16 to 79
@@ -9,8 +9,8 @@
 //! tag | length (4) | count (4) | members …   a larger one
 //! ```
 //!
-//! A member of an array is a value, one of an object is a string and a value. Lengths are in bytes, so
-//! whoever looks for a member skips the others without reading them.
+//! An array member is a value; an object member is a string followed by a value. Lengths are in
+//! bytes, so a lookup can skip members without decoding them.
 
 use crate::number;
 
@@ -22,7 +22,7 @@ const INT_16: u8 = 4;
 const INT_32: u8 = 5;
 const INT_64: u8 = 6;
 const UINT_64: u8 = 7;
-/// A double that an `f32` can hold, too.
+/// A double that is exactly representable as `f32`.
 const FLOAT_32: u8 = 8;
 const FLOAT_64: u8 = 9;
 const LONG_STRING: u8 = 10;
@@ -37,12 +37,12 @@ const SHORT_STRING: u8 = 0x80;
 const SHORT_STRING_MAX: usize = 127;
 const _: () = assert!(SMALL_INT as i64 + SMALL_INT_MAX - SMALL_INT_MIN == SHORT_STRING as i64 - 1);
 
-/// Bytes before the members of a small container, and of a wide one.
+/// Header sizes of narrow and wide containers, in bytes.
 pub(crate) const NARROW_HEADER: usize = 2;
 pub(crate) const WIDE_HEADER: usize = 9;
 pub(crate) const NARROW_MAX: usize = 255;
 
-/// The sizes of values that follow from their tags; 0 for the others.
+/// Encoded size by tag, or 0 if the tag does not determine it.
 const SIZES: [u8; 256] = {
     let mut sizes = [0; 256];
     let mut tag = 0;
@@ -64,15 +64,15 @@ const SIZES: [u8; 256] = {
 /// A number as it was written: an integer, or with a fraction or exponent.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Number {
-    /// Fits into 64 bits with a sign.
+    /// Fits in an `i64`.
     Int(i64),
-    /// Larger than that, and fits without one.
+    /// Greater than `i64::MAX`.
     Uint(u64),
     /// Anything else; always finite.
     Float(f64),
 }
 
-/// What a value is, lent.
+/// A decoded, borrowed view of a value.
 #[derive(Debug, Clone, Copy)]
 pub enum ValueRef<'a> {
     /// `null`
@@ -89,10 +89,10 @@ pub enum ValueRef<'a> {
     Object(Members<'a>),
 }
 
-/// A value in a document, lent.
+/// A reference to a value in a document.
 #[derive(Debug, Clone, Copy)]
 pub struct Value<'a> {
-    /// All of the document.
+    /// The whole document's buffer.
     pub(crate) bytes: &'a [u8],
     pub(crate) at: usize,
 }
@@ -105,7 +105,7 @@ fn take<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a slice of this length")
 }
 
-/// How many bytes the value at `at` has.
+/// Encoded size of the value at `at`, in bytes.
 #[inline]
 pub(crate) fn size_at(bytes: &[u8], at: usize) -> usize {
     let tag = bytes[at];
@@ -124,17 +124,17 @@ fn long_size(bytes: &[u8], at: usize, tag: u8) -> usize {
 }
 
 impl<'a> Value<'a> {
-    /// Bytes that it occupies in the document.
+    /// Encoded size in bytes.
     pub fn size(self) -> usize {
         size_at(self.bytes, self.at)
     }
 
-    /// The bytes themselves: what [`Changes`](crate::Changes) take as a new value.
+    /// The packed bytes, as accepted by [`Changes`](crate::Changes).
     pub fn packed(self) -> &'a [u8] {
         &self.bytes[self.at..self.at + self.size()]
     }
 
-    /// What it is.
+    /// Decodes the value.
     #[inline]
     pub fn get(self) -> ValueRef<'a> {
         let (bytes, at) = (self.bytes, self.at);
@@ -155,7 +155,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The name of its type, as `JSON.TYPE` replies it.
+    /// The type name returned by `JSON.TYPE`.
     pub fn type_name(self) -> &'static str {
         match self.get() {
             ValueRef::Null => "null",
@@ -213,18 +213,18 @@ pub struct Members<'a> {
     next: usize,
     end: usize,
     is_object: bool,
-    /// How many there are, if the container says it.
+    /// Number of remaining members, if the header stores a count.
     count: Option<u32>,
 }
 
 /// A member of an array or object.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
-    /// Where it begins: at its name, if it has one.
+    /// Start offset, including the name if any.
     pub(crate) begin: usize,
-    /// What it is called in its object.
+    /// The name, for an object member.
     pub name: Option<&'a [u8]>,
-    /// What it holds.
+    /// The member's value.
     pub value: Value<'a>,
 }
 
@@ -242,18 +242,18 @@ impl<'a> Members<'a> {
         Members { bytes, next, end: next + len, is_object: tag | WIDE == OBJECT | WIDE, count }
     }
 
-    /// How many there are still to come.
-    #[allow(clippy::len_without_is_empty)] // Nobody asks.
+    /// Number of remaining members.
+    #[allow(clippy::len_without_is_empty)] // No caller needs it.
     pub fn len(&self) -> usize {
         self.count.map_or_else(|| self.count(), |count| count as usize)
     }
 
-    /// Where the container ends.
+    /// End offset of the container.
     pub(crate) fn end(&self) -> usize {
         self.end
     }
 
-    /// Where the next member begins, or the container ends.
+    /// Offset of the next member, or of the container's end.
     pub(crate) fn position(&self) -> usize {
         self.next
     }
@@ -267,7 +267,7 @@ impl<'a> Members<'a> {
         if name.len() > SHORT_STRING_MAX {
             return self.find(|member| member.name == Some(name));
         }
-        // Compares before it looks how long anything is: most names differ in their lengths.
+        // Compare tags first: they encode the length, which differs for most names.
         let tag = SHORT_STRING + name.len() as u8;
         while self.next < self.end {
             let begin = self.next;
@@ -356,21 +356,21 @@ pub(crate) fn push_bool(out: &mut Vec<u8>, value: bool) {
     out.push(if value { TRUE } else { FALSE });
 }
 
-/// Begins an array or object without members: [`end_container`] says how long it became.
+/// Writes an empty container header. [`end_container`] fills in the length.
 pub(crate) fn begin_container(out: &mut Vec<u8>, is_object: bool) -> usize {
     let at = out.len();
     out.extend_from_slice(&[if is_object { OBJECT } else { ARRAY }, 0]);
     at
 }
 
-/// Makes room for a larger length in the header at `at`, which has not ended. Its members move.
+/// Widens the header of the open container at `at`, shifting its members.
 pub(crate) fn widen(out: &mut Vec<u8>, at: usize) {
     let from = at + NARROW_HEADER;
     out.splice(from..from, [0; WIDE_HEADER - NARROW_HEADER]);
     mark_wide(out, at);
 }
 
-/// Says that the header at `at` has room for a larger length.
+/// Marks the header at `at` as wide.
 pub(crate) fn mark_wide(bytes: &mut [u8], at: usize) {
     bytes[at] |= WIDE;
 }
@@ -399,7 +399,7 @@ pub(crate) fn end_container(out: &mut Vec<u8>, at: usize, end: usize, count: usi
 }
 
 impl Value<'_> {
-    /// Whether both are equal and their numbers are of one kind: `1` is not `1.0` here.
+    /// Strict equality: `1` differs from `1.0`.
     pub fn is_same(self, other: Value<'_>) -> bool {
         let is_float = |number| matches!(number, Number::Float(_));
         are_equal(self, other, &|a, b| is_float(a) == is_float(b) && are_equal_numbers(a, b))
@@ -407,7 +407,7 @@ impl Value<'_> {
 }
 
 impl PartialEq for Value<'_> {
-    /// The order of an object's members does not matter, nor how a number was written.
+    /// Ignores object member order and number representation.
     fn eq(&self, other: &Self) -> bool {
         are_equal(*self, *other, &are_equal_numbers)
     }

@@ -1,15 +1,15 @@
-//! From a value to JSON text.
+//! JSON serialization.
 
 use crate::value::{Members, Number, Value, ValueRef};
 
-/// What is put between the parts of a text: the options of `JSON.GET`.
+/// The formatting options of `JSON.GET`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Format<'a> {
-    /// Before each member, once for each array and object around it.
+    /// Written before each member, once per nesting level.
     pub indent: &'a [u8],
     /// After each line.
     pub newline: &'a [u8],
-    /// Behind the colon of a member's name.
+    /// Written after the colon that follows a member name.
     pub space: &'a [u8],
 }
 
@@ -25,7 +25,7 @@ impl Format<'_> {
     }
 }
 
-/// Writes a value that lies `level` deep in what has been written.
+/// Serializes a value at nesting depth `level`.
 pub fn write(value: Value<'_>, format: &Format<'_>, level: usize, out: &mut Vec<u8>) {
     let format = if format.is_compact() { None } else { Some(format) };
     write_value(value, format, level, out);
@@ -43,12 +43,13 @@ fn write_value(value: Value<'_>, format: Option<&Format<'_>>, level: usize, out:
     }
 }
 
-/// How long the text of so many packed bytes can be: `false` and a comma come from one byte.
+/// Upper bound on the serialized size. In the worst case, one packed byte becomes `false` and a
+/// comma.
 pub(crate) fn text_len_max(packed_len: usize) -> usize {
     packed_len.saturating_mul(6)
 }
 
-/// How long the text of a value is, without any space. Only one string at a time is written for it.
+/// Compact serialized size of a value. Buffers only one string at a time.
 pub(crate) fn text_len(value: Value<'_>, scratch: &mut Vec<u8>) -> usize {
     let Some(members) = value.members() else {
         scratch.clear();
@@ -139,8 +140,7 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'\\', short]);
 }
 
-/// How many bytes at the beginning stand for themselves in a string: no quotation mark, backslash or
-/// control character.
+/// Length of the prefix that needs no escaping: no quote, backslash or control character.
 #[inline]
 pub(crate) fn plain_length(text: &[u8]) -> usize {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
@@ -149,8 +149,8 @@ pub(crate) fn plain_length(text: &[u8]) -> usize {
     let (words, rest) = text.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        // The highest bit of a byte becomes 1 if the byte is below `limit`. Those above such a byte may
-        // be wrong, so only the lowest one counts.
+        // SWAR: sets the high bit of each byte below `limit`. Borrows can corrupt higher bytes, so
+        // only the lowest match is valid.
         let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word;
         let quote = below(word ^ (ONES * u64::from(b'"')), 1);
         let backslash = below(word ^ (ONES * u64::from(b'\\')), 1);

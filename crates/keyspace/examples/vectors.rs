@@ -1,6 +1,5 @@
-//! Builds a vector set of random vectors, looks things up in it, and tells what that took: for each
-//! kind of vector the time of an insertion and of a search, how much of the truth searches found, and
-//! the memory of an element.
+//! Benchmarks a vector set of random vectors. For each quantization, reports insert time, search
+//! time, recall and memory per element.
 //!
 //! `cargo run --release -p slotward-keyspace --example vectors -- ELEMENTS DIMENSIONS`
 #![allow(clippy::disallowed_methods, clippy::print_stdout)]
@@ -23,7 +22,7 @@ fn main() {
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 40) as f32 / (1 << 24) as f32 - 0.5
     };
-    // Around some centres, as real ones are.
+    // Clustered, like real embeddings.
     let centres: Vec<Vec<f32>> = (0..100).map(|_| (0..dim).map(|_| number()).collect()).collect();
     let mut vector = |index: usize| -> Vec<f32> {
         centres[index % centres.len()].iter().map(|x| x + number()).collect()

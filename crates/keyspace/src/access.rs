@@ -1,9 +1,9 @@
-//! What an entry remembers of its use: when it was last used, or how often.
+//! Per-entry access metadata for LRU and LFU eviction.
 //!
-//! An entry has 24 bits for it. Under a rule of times they are the seconds of the last use, modulo
-//! half a year. Under the rule of counts they are minutes (16) and a counter (8) which grows with
-//! the logarithm of the uses and shrinks with time: Redis's scheme, so that `OBJECT FREQ` and the
-//! settings `lfu-log-factor` and `lfu-decay-time` mean the same.
+//! Each entry has 24 bits. The time-based rules store the last access time in seconds, wrapping
+//! after half a year. LFU stores minutes (16 bits) and a logarithmic counter (8 bits) that decays
+//! over time. This is Redis's scheme, so `OBJECT FREQ`, `lfu-log-factor` and `lfu-decay-time` have
+//! the same meaning.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,29 +13,29 @@ use slotward_types::UnixMillis;
 use crate::table::mix;
 
 const MASK: u32 = 0xff_ffff;
-/// The counter of a new entry: above nothing, so that it is not the first to go.
+/// Initial LFU counter. Nonzero, so that a new entry is not evicted first.
 const COUNT_NEW: u8 = 5;
 const NUMBER_BITS: u32 = 31;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
-/// What a use of a key notes in its entry.
+/// Selects the access metadata recorded in an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AccessRule {
-    /// The time of every use.
+    /// Time of the last access (LRU).
     #[default]
     LastUse,
-    /// The time of every change.
+    /// Time of the last modification.
     LastChange,
-    /// How often it is used.
+    /// Access frequency (LFU).
     Count {
-        /// How slowly the counter grows (`lfu-log-factor`).
+        /// Higher values slow the counter's growth (`lfu-log-factor`).
         log_factor: u32,
-        /// Minutes after which it shrinks by one (`lfu-decay-time`); 0: never.
+        /// Minutes per counter decrement (`lfu-decay-time`); 0 disables decay.
         decay_minutes: u32,
     },
 }
 
-/// The rule in force, shared by all threads.
+/// The rule in effect, shared by all threads.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCell(AtomicU64);
 
@@ -66,12 +66,12 @@ impl RuleCell {
     }
 }
 
-/// The rule at one moment.
+/// An access rule paired with the current time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AccessClock {
     rule: AccessRule,
     now: UnixMillis,
-    /// Uses leave no trace.
+    /// Accesses are not recorded.
     is_silent: bool,
 }
 
@@ -81,7 +81,7 @@ impl AccessClock {
         AccessClock { rule, now, is_silent: false }
     }
 
-    /// From now on uses leave no trace, or leave one again.
+    /// Disables or re-enables access recording.
     pub(crate) fn silence(&mut self, is_silent: bool) {
         self.is_silent = is_silent;
     }
@@ -99,7 +99,7 @@ impl AccessClock {
         u32::from(self.minutes()) << 8 | u32::from(count)
     }
 
-    /// What a new entry has.
+    /// Returns the access bits of a new entry.
     #[inline]
     pub(crate) fn fresh(self) -> u32 {
         match self.rule {
@@ -108,7 +108,7 @@ impl AccessClock {
         }
     }
 
-    /// What an entry has after it was read.
+    /// Returns the access bits after a read.
     #[inline]
     pub(crate) fn read(self, access: u32) -> u32 {
         if self.is_silent {
@@ -123,7 +123,7 @@ impl AccessClock {
         }
     }
 
-    /// What an entry has after it was changed.
+    /// Returns the access bits after a write.
     #[inline]
     pub(crate) fn written(self, access: u32) -> u32 {
         match self.rule {
@@ -132,7 +132,7 @@ impl AccessClock {
         }
     }
 
-    /// Seconds since the time that is noted; 0 under the rule of counts.
+    /// Seconds since the recorded time; 0 under LFU.
     pub(crate) fn idle_seconds(self, access: u32) -> u32 {
         match self.rule {
             AccessRule::Count { .. } => 0,
@@ -140,7 +140,7 @@ impl AccessClock {
         }
     }
 
-    /// The counter as it is by now; 0 under the rules of times.
+    /// The LFU counter after decay; 0 under the time-based rules.
     pub(crate) fn count(self, access: u32) -> u8 {
         let AccessRule::Count { decay_minutes, .. } = self.rule else { return 0 };
         let count = access as u8;
@@ -151,8 +151,8 @@ impl AccessClock {
         count.saturating_sub(u8::try_from(u32::from(passed) / decay_minutes).unwrap_or(u8::MAX))
     }
 
-    /// What an entry has that was idle for so long, or whose counter is given, if the rule in force
-    /// keeps such a thing.
+    /// Returns the access bits for the given idle time or LFU counter, whichever the current rule
+    /// tracks.
     pub(crate) fn restored(self, idle_seconds: Option<u32>, count: Option<u8>) -> u32 {
         match self.rule {
             AccessRule::Count { .. } => self.counted(count.unwrap_or(COUNT_NEW)),
@@ -161,15 +161,14 @@ impl AccessClock {
     }
 }
 
-/// The counter after a use: it grows by one with a probability that falls as it grows.
+/// Increments the counter with a probability that falls as the counter grows.
 fn grown(count: u8, log_factor: u32) -> u8 {
     let above = u64::from(count.saturating_sub(COUNT_NEW));
     let one_in = above * u64::from(log_factor) + 1;
     if draw().is_multiple_of(one_in) { count.saturating_add(1) } else { count }
 }
 
-/// A number that differs from use to use. It only decides how a counter grows, which no other node
-/// hears of.
+/// Returns a pseudo-random number. It only affects LFU counters, which are not replicated.
 fn draw() -> u64 {
     thread_local! {
         static USES: Cell<u64> = const { Cell::new(0) };

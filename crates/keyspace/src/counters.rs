@@ -1,24 +1,23 @@
-//! Counts that every worker changes and few read: spread over cache lines by thread, folded on
-//! demand.
+//! Write-heavy counters, sharded by thread to avoid cache line contention and summed on read.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU16, AtomicUsize, Ordering};
 
 use crate::keyspace::DbIndex;
 
-/// Threads share a shard only when there are more of them.
+/// Threads share a shard only if there are more threads than shards.
 const SHARDS: usize = 16;
-/// Numbers in a shard come in multiples of two cache lines, which are fetched together.
+/// Shards are padded to a multiple of two cache lines, because the CPU fetches lines in pairs.
 const LINE: usize = 16;
 
-/// What is counted for each database.
+/// The per-database counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Counted {
     /// Keys.
     Keys,
     /// Keys with an expiry.
     Volatile,
-    /// Bytes of entries, what is behind them, and groups.
+    /// Bytes used by entries, their values and table groups.
     Bytes,
 }
 
@@ -27,7 +26,7 @@ const COUNTED: [Counted; 3] = [Counted::Keys, Counted::Volatile, Counted::Bytes]
 /// All counters of a keyspace.
 pub(crate) struct Counters {
     numbers: Box<[AtomicI64]>,
-    /// No database from this number on has ever been counted in: mostly there is one, and the others cost nothing.
+    /// One past the highest database ever counted, so that unused databases cost nothing to read.
     databases: AtomicU16,
     stride: usize,
 }
@@ -78,7 +77,7 @@ impl Counters {
         shards.map(|shard| shard[index].load(Ordering::Relaxed)).sum()
     }
 
-    /// The count. While others change it, it may be off by what they are about to add.
+    /// Returns the count, which may miss concurrent updates.
     pub(crate) fn get(&self, db: DbIndex, counted: Counted) -> u64 {
         // A removal may be seen before the insertion that came first, on another shard.
         self.sum(db, counted).max(0) as u64
@@ -91,7 +90,7 @@ impl Counters {
         }
     }
 
-    /// Sets the counts of a database to those of another keyspace, which become zero.
+    /// Moves a database's counts from `other`, replacing ours and zeroing theirs.
     pub(crate) fn take_over(&self, other: &Counters, db: DbIndex) {
         for counted in COUNTED {
             self.add(db, counted, other.sum(db, counted) - self.sum(db, counted));

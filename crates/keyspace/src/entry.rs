@@ -1,9 +1,9 @@
 //! An entry: key, expiry and value in one allocation behind a thin pointer.
 //!
 //! ```text
-//! byte 0     shape: what the value is, whether there is an expiry, whether the key is long, whether
-//!            a string is told under another encoding than its text would have, whether the entry is compact
-//!      1..4  when it was last used, in seconds modulo 2^24
+//! byte 0     shape: the value's kind, and flags for expiry, long key,
+//!            encoding override and compact layout
+//!      1..4  LRU/LFU access bits
 //!      4..6  length of the key, if it is not long
 //!      6..8  length of the value, if it is inline
 //!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | array, document or buffer 24] key [inline value]
@@ -45,7 +45,7 @@ use shape::{
     expiry_offset, payload_offset,
 };
 
-/// Longer strings get a buffer of their own.
+/// Maximum inline string length. Longer strings get a separate buffer.
 const INLINE_MAX: usize = 1024;
 
 const INT: u8 = 0;
@@ -63,10 +63,10 @@ const JSON: u8 = 11;
 const SERIES: u8 = 12;
 const SUGGESTIONS: u8 = 13;
 
-/// Marks, in an entry's number, that it has an expiry. Free because entries are aligned to 2 at least.
+/// Pointer tag for entries with a TTL. The bit is free because entries are at least 2-byte aligned.
 pub(crate) const VOLATILE: u64 = 1;
 
-// What lies in an entry by value is small, aligned as entries are, and mostly of one size.
+// Inline payloads must be small, need no more than entry alignment, and mostly share one size.
 const _: () = assert!(
     size_of::<Array>() == 24
         && size_of::<Document>() == 24
@@ -82,17 +82,17 @@ const _: () = assert!(
         && align_of::<List>() <= ALIGN
 );
 
-/// What a new entry shall hold.
+/// The value to store in an entry.
 pub(crate) enum Payload<'a> {
     /// An integer.
     Int(i64),
-    /// An integer that is told as a text.
+    /// An integer whose encoding is reported as a string.
     IntText(i64),
-    /// Bytes, lent.
+    /// Borrowed bytes.
     Bytes(&'a [u8]),
-    /// Bytes, handed over.
+    /// Owned bytes.
     Buffer(Vec<u8>),
-    /// Bytes that were edited, handed over; never made an integer.
+    /// Owned bytes from an edit; never stored as an integer.
     Edited(Vec<u8>),
     /// A list.
     List(List),
@@ -114,12 +114,12 @@ pub(crate) enum Payload<'a> {
     Json(Document),
     /// A time series.
     Series(Box<Series>),
-    /// Texts that complete what somebody types.
+    /// An autocomplete dictionary.
     Suggestions(Box<Suggestions>),
 }
 
 impl<'a> Payload<'a> {
-    /// A string as a client gave it: an integer if it is the canonical text of one.
+    /// Wraps a client's string, as an integer if it is in canonical decimal form.
     #[inline]
     pub(crate) fn string(bytes: &'a [u8]) -> Payload<'a> {
         parse_int(bytes).map_or(Payload::Bytes(bytes), Payload::Int)
@@ -185,7 +185,7 @@ impl From<Value> for Payload<'static> {
     }
 }
 
-/// A live entry, lent.
+/// A borrowed live entry.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryView<'a> {
     at: NonNull<u8>,
@@ -249,7 +249,8 @@ impl<'a> EntryView<'a> {
     }
 
     /// # Safety
-    /// The entry is lent exclusively, and its allocation is the one for a value of this length.
+    /// The entry must be borrowed exclusively, and its allocation must match a value of this
+    /// length.
     #[inline]
     unsafe fn set_inline_len(self, len: usize) {
         // SAFETY: the shape has the length there, aligned.
@@ -262,7 +263,7 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// Whether the allocation can hold this shape and length instead, with the key where it is.
+    /// Whether this shape and length fit the same allocation without moving the key.
     #[inline]
     fn can_become(self, shape: u8, inline_len: usize) -> bool {
         shape::key_offset(shape) == self.key_offset()
@@ -272,11 +273,12 @@ impl<'a> EntryView<'a> {
     /// The key.
     #[inline]
     pub(crate) fn key(self) -> &'a [u8] {
-        // SAFETY: the header says where the key is; it lives for 'a and is never written.
+        // SAFETY: the header gives the key's offset and length; the key lives for 'a and is
+        // immutable.
         unsafe { std::slice::from_raw_parts(self.at(self.key_offset()), self.key_len()) }
     }
 
-    /// When the entry ends.
+    /// The expiry time, if any.
     #[inline]
     pub(crate) fn expires_at(self) -> Option<UnixMillis> {
         if self.shape() & SHAPE_EXPIRY == 0 {
@@ -286,7 +288,7 @@ impl<'a> EntryView<'a> {
         Some(UnixMillis(unsafe { self.at::<i64>(expiry_offset(self.shape())).read_unaligned() }))
     }
 
-    /// The earliest end of a field, if it holds a hash with such fields.
+    /// The earliest field expiry time, if the value is a hash with field TTLs.
     #[inline]
     pub(crate) fn field_expiry(self) -> Option<UnixMillis> {
         match self.hash() {
@@ -319,14 +321,14 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// Whether its time has come.
+    /// Whether the entry has expired.
     #[inline]
     pub(crate) fn is_due(self, now: UnixMillis) -> bool {
-        // Redis's rule: a key is still there in the millisecond that it ends in.
+        // As in Redis, a key is still live during the millisecond of its expiry time.
         self.expires_at().is_some_and(|at| now > at)
     }
 
-    /// Whether it is a string that is kept as an integer.
+    /// Whether the value is a string stored as an integer.
     #[inline]
     pub(crate) fn is_integer(self) -> bool {
         self.kind_code() == INT
@@ -342,8 +344,8 @@ impl<'a> EntryView<'a> {
     #[inline]
     pub(crate) fn value(self) -> ValueRef<'a> {
         let offset = payload_offset(self.shape());
-        // SAFETY: the shape says what lies there, aligned and initialised; it lives for
-        // 'a and whoever lends the entry keeps it from being changed.
+        // SAFETY: the shape identifies the payload, which is aligned and initialised. The entry's
+        // owner keeps it alive and unchanged for 'a.
         unsafe {
             match self.kind_code() {
                 INT => ValueRef::String(Str::Int(*self.at(offset))),
@@ -363,12 +365,12 @@ impl<'a> EntryView<'a> {
                 JSON => ValueRef::Json(&*self.at::<Document>(offset)),
                 SERIES => ValueRef::Series(&*self.at::<Box<Series>>(offset)),
                 SUGGESTIONS => ValueRef::Suggestions(&*self.at::<Box<Suggestions>>(offset)),
-                code => unreachable!("an entry of kind {code}"),
+                code => unreachable!("invalid entry kind {code}"),
             }
         }
     }
 
-    /// How the value is told to be kept.
+    /// The encoding reported by `OBJECT ENCODING`.
     pub(crate) fn encoding(self) -> Encoding {
         match self.kind_code() {
             BUFFER => Encoding::Raw,
@@ -378,17 +380,17 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// Whether it is a string with another encoding than its text would have.
+    /// Whether the string's reported encoding differs from the one its contents imply.
     pub(crate) fn is_odd(self) -> bool {
         self.shape() & SHAPE_ODD != 0
     }
 
-    /// All of it, as others see it.
+    /// The public view: key, value and expiry time.
     pub(crate) fn entry_ref(self) -> EntryRef<'a> {
         EntryRef { key: self.key(), value: self.value(), expires_at: self.expires_at() }
     }
 
-    /// When it was last used, in seconds modulo 2^24.
+    /// The 24 LRU/LFU access bits.
     pub(crate) fn access(self) -> u32 {
         u32::from_le_bytes([self.byte(1), self.byte(2), self.byte(3), 0])
     }
@@ -398,13 +400,13 @@ impl<'a> EntryView<'a> {
         shape::layout(self.shape(), self.key_len(), self.inline_len())
     }
 
-    /// Bytes that it occupies with everything behind it.
+    /// Total memory usage, including the value's heap allocations.
     #[inline]
     pub(crate) fn memory(self) -> usize {
         self.layout().size() + if self.kind_code() <= INLINE { 0 } else { self.memory_behind() }
     }
 
-    /// Bytes behind the entry's own allocation.
+    /// Heap bytes outside the entry's own allocation.
     fn memory_behind(self) -> usize {
         match self.value() {
             ValueRef::String(_) if self.kind_code() == BUFFER => {
@@ -427,7 +429,7 @@ impl<'a> EntryView<'a> {
     }
 }
 
-/// An entry, owned.
+/// An owned entry.
 pub(crate) struct Entry(NonNull<u8>);
 
 // SAFETY: an entry owns what it points to, which is `Send`.
@@ -454,8 +456,8 @@ impl Entry {
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
         let entry = Entry(at);
         let view = entry.view();
-        // SAFETY: the allocation is large enough for what its shape says, which is what is written
-        // here; fields are aligned as the layout at the top shows.
+        // SAFETY: the allocation is sized for this shape, and only its fields are written. They are
+        // aligned as described in the module docs.
         unsafe {
             view.at::<u8>(0).write(shape);
             if view.is_compact() {
@@ -475,7 +477,7 @@ impl Entry {
         entry
     }
 
-    /// Lends it.
+    /// Borrows the entry.
     #[inline]
     pub(crate) fn view(&self) -> EntryView<'_> {
         EntryView { at: self.0, lent: PhantomData }
@@ -491,26 +493,26 @@ impl Entry {
     fn write_expiry(&self, expires_at: Option<UnixMillis>) {
         let view = self.view();
         if let Some(at) = expires_at {
-            assert!(view.shape() & SHAPE_EXPIRY != 0, "an entry without room for an expiry");
+            assert!(view.shape() & SHAPE_EXPIRY != 0, "entry has no expiry field");
             // SAFETY: this shape has an expiry there.
             unsafe { view.at::<i64>(expiry_offset(view.shape())).write_unaligned(at.0) };
         }
     }
 
-    /// Writes the payload over one that is not there (any more). The shape is the payload's.
+    /// Writes the payload into uninitialised or moved-out storage. The shape must match it.
     fn write_payload(&self, payload: Payload<'_>) {
         let view = self.view();
         debug_assert_eq!(view.kind_code(), payload.kind());
         let offset = payload_offset(view.shape());
         let inline = |bytes: &[u8]| {
-            // SAFETY: the allocation has room for an inline value of this length behind the key.
+            // SAFETY: the allocation fits an inline value of this length after the key.
             unsafe {
                 let begin = view.at(view.key_offset() + view.key_len());
                 std::ptr::copy_nonoverlapping(bytes.as_ptr(), begin, bytes.len());
             }
         };
         let is_inline = view.kind_code() == INLINE;
-        // SAFETY: this shape has room for the payload there, aligned.
+        // SAFETY: this shape has aligned storage for the payload at `offset`.
         unsafe {
             match payload {
                 Payload::Int(value) | Payload::IntText(value) => {
@@ -537,14 +539,15 @@ impl Entry {
         }
     }
 
-    /// Takes the payload out, leaving an entry that may only be freed or written anew.
+    /// Moves the payload out. Afterwards the entry may only be freed or rewritten.
     ///
     /// # Safety
     /// The payload is not used again.
     unsafe fn read_payload(&self) -> Payload<'_> {
         let view = self.view();
         let offset = payload_offset(view.shape());
-        // SAFETY: the shape says what lies there; the caller takes care of the rest.
+        // SAFETY: the shape identifies the payload's type, and the caller does not use the original
+        // again.
         unsafe {
             match view.kind_code() {
                 BUFFER => Payload::Buffer(view.at::<Vec<u8>>(offset).read()),
@@ -576,41 +579,40 @@ impl Entry {
         let layout = self.view().layout();
         let at = self.0;
         std::mem::forget(self);
-        // SAFETY: the header still says how large the allocation is.
+        // SAFETY: the header still gives the allocation's layout.
         unsafe { dealloc(at.as_ptr(), layout) };
     }
 
-    /// Notes a use at this second.
+    /// Updates the access bits.
     #[inline]
     pub(crate) fn touch(view: EntryView<'_>, access: u32) {
         if view.access() != access & 0xff_ffff {
             let bytes = access.to_le_bytes();
-            // SAFETY: the bytes 1..4 of the header, which no reference that is lent covers; the
-            // caller holds the slot, so nobody else reads them now.
+            // SAFETY: no outstanding reference covers header bytes 1..4, and the caller holds the
+            // slot, so there are no concurrent readers.
             unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), view.at(1), 3) };
         }
     }
 
-    /// Marks a string as one with another encoding than its text would have.
+    /// Sets a string's encoding override flag.
     pub(crate) fn mark_odd(view: EntryView<'_>) {
-        assert!(view.is_string(), "only strings have odd forms");
-        // SAFETY: the first byte of the header, which no reference that is lent covers; the caller
-        // holds the slot, so nobody else reads it now.
+        assert!(view.is_string(), "only strings have an encoding override");
+        // SAFETY: no outstanding reference covers the first header byte, and the caller holds the
+        // slot, so there are no concurrent readers.
         unsafe { view.at::<u8>(0).write(view.shape() | SHAPE_ODD) };
     }
 
-    /// Takes that mark away, before another string takes the place of the one that had it.
+    /// Clears the encoding override flag before the string is overwritten.
     #[inline]
     fn unmark_odd(view: EntryView<'_>) {
         if view.is_odd() {
-            // SAFETY: the first byte of the header; the view is lent exclusively.
+            // SAFETY: this is the first header byte, and the view is exclusive.
             unsafe { view.at::<u8>(0).write(view.shape() & !SHAPE_ODD) };
         }
     }
 
-    /// Puts a string into the place of one of the same form and class of size, where it is; false,
-    /// with nothing done, if that is not what the two are. To be called with a view that is lent
-    /// exclusively.
+    /// Overwrites a string in place if the new one has the same representation and size class.
+    /// Otherwise does nothing and returns `false`. The view must be exclusive.
     #[inline]
     pub(crate) fn overwrite(view: EntryView<'_>, payload: &Payload<'_>) -> bool {
         match payload {
@@ -624,8 +626,8 @@ impl Entry {
                     return false;
                 }
                 Self::unmark_odd(view);
-                // SAFETY: the allocation has room for an inline value of this length behind the key,
-                // and nothing else refers to it now.
+                // SAFETY: the allocation fits an inline value of this length after the key, and no
+                // other reference to it exists.
                 unsafe {
                     view.set_inline_len(len);
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), view.at(begin), bytes.len());
@@ -636,19 +638,19 @@ impl Entry {
         true
     }
 
-    /// Changes the integer that the entry holds. To be called with a view that is lent exclusively.
+    /// Overwrites the entry's integer. The view must be exclusive.
     ///
     /// # Panics
     /// If it holds something else.
     #[inline]
     pub(crate) fn set_integer(view: EntryView<'_>, value: i64) {
-        assert!(view.is_integer(), "an entry that holds no integer");
+        assert!(view.is_integer(), "entry is not an integer");
         Self::unmark_odd(view);
         // SAFETY: this shape has an integer there, aligned; nothing else refers to it now.
         unsafe { view.at::<i64>(payload_offset(view.shape())).write(value) };
     }
 
-    /// The same key with another payload and expiry: in place if its class of size stays.
+    /// Replaces the payload and expiry time, in place if the size class is unchanged.
     #[inline]
     pub(crate) fn with_payload(
         self,
@@ -663,7 +665,8 @@ impl Entry {
         }
         // SAFETY: the payload is dropped here and written anew below; in between nothing panics.
         drop(unsafe { self.read_payload() });
-        // SAFETY: header fields; the size that they tell stays the same, checked above.
+        // SAFETY: these are header fields, and the layout they imply is unchanged, as checked
+        // above.
         unsafe {
             view.at::<u8>(0).write(shape);
             view.set_inline_len(inline);
@@ -674,14 +677,14 @@ impl Entry {
         self
     }
 
-    /// The same key and payload with another expiry.
+    /// Replaces the expiry time.
     pub(crate) fn with_expiry(self, expires_at: Option<UnixMillis>) -> Entry {
         let view = self.view();
         if expires_at.is_some() == view.expires_at().is_some() {
             self.write_expiry(expires_at);
             return self;
         }
-        // SAFETY: the payload moves to the new entry; what is left is freed without it.
+        // SAFETY: the payload moves to the new entry, and the old one is freed without dropping it.
         unsafe {
             let payload = self.read_payload();
             let new = Entry::new(view.key(), payload, expires_at, view.access());
@@ -693,10 +696,10 @@ impl Entry {
         }
     }
 
-    /// The value and the expiry, out of the entry.
+    /// Consumes the entry and returns its value and expiry time.
     pub(crate) fn into_value(self) -> (Value, Option<UnixMillis>) {
         let expires_at = self.view().expires_at();
-        // SAFETY: the payload moves to the value; what is left is freed without it.
+        // SAFETY: the payload moves to the value, and the entry is freed without dropping it.
         unsafe {
             let value = match self.read_payload() {
                 Payload::Int(value) | Payload::IntText(value) => Value::String(StrBuf::Int(value)),
@@ -725,7 +728,7 @@ impl Entry {
     pub(crate) fn buffer_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.view();
         (view.kind_code() == BUFFER)
-            // SAFETY: this shape has a buffer there; `&mut self` makes this the only use.
+            // SAFETY: this shape has a buffer there; `&mut self` guarantees exclusive access.
             .then(|| unsafe { &mut *view.at::<Vec<u8>>(payload_offset(view.shape())) })
     }
 }
@@ -740,8 +743,8 @@ impl Entry {
     }
 }
 
-// SAFETY: entries have a stable address of 48 bits, aligned so that the mark fits, and never change
-// their keys.
+// SAFETY: entries have stable 48-bit addresses, aligned so that the tag fits, and their keys never
+// change.
 unsafe impl Thin for Entry {
     type View<'a> = EntryView<'a>;
 
@@ -761,13 +764,13 @@ unsafe impl Thin for Entry {
 
     #[inline]
     unsafe fn key<'a>(raw: u64) -> &'a [u8] {
-        // SAFETY: as the trait's contract says.
+        // SAFETY: guaranteed by the trait's contract.
         unsafe { Entry::view_of::<'a>(raw) }.key()
     }
 
     #[inline]
     unsafe fn view<'a>(raw: u64) -> EntryView<'a> {
-        // SAFETY: as the trait's contract says.
+        // SAFETY: guaranteed by the trait's contract.
         unsafe { Entry::view_of(raw) }
     }
 }

@@ -1,4 +1,4 @@
-//! Which hashes have fields that end, by slot and time.
+//! Index of the hashes with field TTLs, by slot and expiry time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,13 +8,14 @@ use slotward_types::{Slot, UnixMillis};
 
 use crate::keyspace::DbIndex;
 
-/// So many mutexes that threads working on different slots hardly ever meet at one.
+/// Number of lock shards; enough that threads on different slots rarely contend.
 const SHARDS: usize = 64;
 
-/// The earliest end of a field of a hash, ordered so that a slot's are together, earliest first.
+/// (slot, earliest field expiry time, database, key), so that a slot's hashes sort together,
+/// earliest first.
 type Due = (u16, i64, u16, Box<[u8]>);
 
-/// The hashes of some slots, and how many there are in each database.
+/// One shard of the index, with per-database counts.
 #[derive(Default)]
 struct Hashes {
     due: BTreeSet<Due>,
@@ -22,7 +23,7 @@ struct Hashes {
 }
 
 impl Hashes {
-    /// Whether it was not there yet.
+    /// Returns whether the hash was newly inserted.
     fn insert(&mut self, hash: Due) -> bool {
         let db = hash.2;
         let is_new = self.due.insert(hash);
@@ -32,21 +33,21 @@ impl Hashes {
         is_new
     }
 
-    /// Whether it was there.
+    /// Returns whether the hash was present.
     fn remove(&mut self, hash: &Due) -> bool {
         let was_there = self.due.remove(hash);
         if was_there {
-            *self.counts.get_mut(&hash.2).expect("it was counted when it came") -= 1;
+            *self.counts.get_mut(&hash.2).expect("counted on insert") -= 1;
         }
         was_there
     }
 }
 
-/// For each hash with such fields, its earliest end. Kept beside the tables because, unlike the end
-/// of a key, it changes inside of the value.
+/// The earliest field expiry time of each hash with field TTLs. Stored outside the tables because,
+/// unlike a key's TTL, it changes with the value.
 pub(crate) struct FieldExpiry {
     shards: Box<[Mutex<Hashes>]>,
-    /// How many there are: mostly none, and then nobody needs to look.
+    /// Number of indexed hashes. Usually zero, which lets readers skip the locks.
     count: AtomicUsize,
 }
 
@@ -63,7 +64,7 @@ impl FieldExpiry {
         act(&mut shard.lock().expect("nothing panics while it holds the lock"))
     }
 
-    /// The hash at the key had its earliest end at `was` and has it at `is`.
+    /// Changes a hash's earliest field expiry time from `old` to `new`.
     pub(crate) fn moved(
         &self,
         slot: Slot,
@@ -84,8 +85,8 @@ impl FieldExpiry {
         });
     }
 
-    /// Hashes of the slot with fields whose time has come, at most `count`. They are forgotten: who
-    /// takes them notes what is left to end.
+    /// Takes up to `count` of the slot's hashes with expired fields out of the index. The caller
+    /// must re-index any that still have field TTLs.
     pub(crate) fn take_due(
         &self,
         slot: Slot,
@@ -111,7 +112,7 @@ impl FieldExpiry {
         })
     }
 
-    /// The database is empty.
+    /// Removes all entries of a flushed database.
     pub(crate) fn forget(&self, db: DbIndex) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
@@ -122,7 +123,7 @@ impl FieldExpiry {
         }
     }
 
-    /// Two databases have changed places.
+    /// Swaps the entries of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
@@ -137,26 +138,27 @@ impl FieldExpiry {
         }
     }
 
-    /// What was noted elsewhere is true here now, and nothing else.
+    /// Replaces this index with the contents of `other`.
     pub(crate) fn take_over(&self, other: &FieldExpiry) {
         for (ours, theirs) in self.shards.iter().zip(&other.shards) {
-            let theirs = std::mem::take(&mut *theirs.lock().expect("the other is at rest"));
+            let theirs =
+                std::mem::take(&mut *theirs.lock().expect("the other index is not in use"));
             *ours.lock().expect("nothing panics while it holds the lock") = theirs;
         }
         self.count.store(other.count.swap(0, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// How many such hashes there are.
+    /// Number of hashes with field TTLs.
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Whether there is none.
+    /// Whether no hash has field TTLs.
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many such hashes the database has.
+    /// Number of hashes with field TTLs in `db`.
     pub(crate) fn count(&self, db: DbIndex) -> usize {
         if self.is_empty() {
             return 0;
@@ -168,7 +170,7 @@ impl FieldExpiry {
         self.shards.iter().map(count).sum()
     }
 
-    /// The earliest end in the slot.
+    /// The slot's earliest field expiry time.
     pub(crate) fn first(&self, slot: Slot) -> Option<UnixMillis> {
         if self.is_empty() {
             return None;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use foldhash::quality::FixedState;
 use slotward_types::Slot;
 
-/// A key with what is computed once per command: its slot and its hash.
+/// A key with its slot and hash, computed once per command.
 #[derive(Debug, Clone, Copy)]
 pub struct Key<'a> {
     /// The key's bytes.
@@ -33,7 +33,7 @@ pub(crate) fn collection_seed() -> u64 {
     COLLECTION_SEED.load(Ordering::Relaxed)
 }
 
-/// Makes tables born from now on, inside values, use this seed.
+/// Sets the seed for collection tables created from now on.
 pub(crate) fn set_collection_seed(seed: u64) {
     COLLECTION_SEED.store(seed, Ordering::Relaxed);
 }

@@ -1,4 +1,4 @@
-//! All databases of a node: what does not need a slot.
+//! A node's databases, and the operations that need no slot lock.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,22 +21,21 @@ use crate::table::Table;
 use crate::value::{Value, ValueRef};
 use crate::watch::{Watch, Watches};
 
-/// The number of a database, as `SELECT` takes it. Whether it exists is for
-/// [`Keyspace::databases`] to say.
+/// A database number, as in `SELECT`. Valid if below [`Keyspace::databases`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct DbIndex(pub u16);
 
-/// Which databases an operation is about.
+/// The databases that an operation applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DbSet {
-    /// All of them.
+    /// All databases.
     All,
-    /// This one.
+    /// A single database.
     One(DbIndex),
 }
 
-/// Large values wait for [`Keyspace::take_to_free`] up to this number; further ones are freed on the
-/// spot, so that nothing piles up if nobody comes.
+/// Maximum number of large values queued for [`Keyspace::take_to_free`]. Further values are freed
+/// synchronously, so the queue stays bounded if it is not drained.
 const TO_FREE_MAX: usize = 256;
 
 /// All databases of a node, shared by its threads through slot locks.
@@ -53,7 +52,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// An empty keyspace of so many databases (at least one), hashing under this seed.
+    /// Creates an empty keyspace with the given number of databases (at least one) and hash seed.
     pub fn new(databases: u16, seed: u64) -> Keyspace {
         let databases = databases.max(1);
         set_collection_seed(seed);
@@ -70,13 +69,13 @@ impl Keyspace {
         }
     }
 
-    /// How many databases there are.
+    /// Number of databases.
     pub fn databases(&self) -> u16 {
         self.slots.databases()
     }
 
-    /// Says what a use of a key notes from now on. What entries hold from before is read by the new
-    /// rule, which sorts itself out as they are used.
+    /// Sets the access rule. Existing access bits are reinterpreted under the new rule and converge
+    /// as keys are accessed.
     pub fn set_access_rule(&self, rule: AccessRule) {
         self.access_rule.set(rule);
     }
@@ -87,14 +86,13 @@ impl Keyspace {
         Key { bytes, slot: slot_of(bytes), hash: hash_bytes(self.slots.seed(), bytes) }
     }
 
-    /// Asks the processor to fetch the slot's header.
+    /// Prefetches the slot's header.
     #[inline]
     pub fn prefetch_slot(&self, _db: DbIndex, key: &Key<'_>) {
         self.slots.prefetch_slot(key.slot);
     }
 
-    /// Asks the processor to fetch the key's group, in database 0. Useful when the header is in the
-    /// cache.
+    /// Prefetches the key's group (database 0 only). Useful once the header is cached.
     #[inline]
     pub fn prefetch_group(&self, db: DbIndex, key: &Key<'_>) {
         if db.0 == 0 {
@@ -102,8 +100,8 @@ impl Keyspace {
         }
     }
 
-    /// Asks the processor to fetch the entry that is likely the key's. Useful when the group is in
-    /// the cache. Does nothing when the slot is held.
+    /// Prefetches the key's likely entry. Useful once the group is cached. Does nothing if the slot
+    /// is held.
     #[inline]
     #[allow(unsafe_code)]
     pub fn prefetch_entry(&self, db: DbIndex, key: &Key<'_>) {
@@ -111,21 +109,21 @@ impl Keyspace {
             return;
         }
         if let Some(table) = self.slots.table(db, key.slot) {
-            // SAFETY: the slot is held from the line above to the line below.
+            // SAFETY: the slot is locked above and unlocked below.
             unsafe { (*table).prefetch_entry(key.hash) };
         }
         self.unlock(key.slot);
     }
 
-    /// Asks the processor to fetch these members of the collection at the key, if it is a large hash,
-    /// set, sorted set or Bloom filter. Useful when the entry is in the cache. Does nothing when the slot is held.
+    /// Prefetches members of a large hash, set, sorted set or Bloom filter. Useful once the entry
+    /// is cached. Does nothing if the slot is held.
     #[allow(unsafe_code)]
     pub fn prefetch_members(&self, db: DbIndex, key: &Key<'_>, members: &[&[u8]]) {
         if !self.lock_byte(key.slot).try_take() {
             return;
         }
         if let Some(table) = self.slots.table(db, key.slot) {
-            // SAFETY: the slot is held from the line above to the line below.
+            // SAFETY: the slot is locked above and unlocked below.
             let found = unsafe { (*table).find(key.hash, key.bytes) };
             match found.map(EntryView::value) {
                 Some(ValueRef::Hash(hash)) => hash.prefetch(members),
@@ -140,17 +138,17 @@ impl Keyspace {
         self.unlock(key.slot);
     }
 
-    /// How many keys the database has.
+    /// Number of keys in the database.
     pub fn dbsize(&self, db: DbIndex) -> u64 {
         self.counters.get(db, Counted::Keys)
     }
 
-    /// How many keys of the database have an expiry.
+    /// Number of keys with a TTL in the database.
     pub fn volatile_keys(&self, db: DbIndex) -> u64 {
         self.counters.get(db, Counted::Volatile)
     }
 
-    /// The slots that hold keys of this database which end, from this one on and around.
+    /// The slots that have keys with a TTL in `db`, starting at `from` and wrapping around.
     pub fn volatile_slots(&self, db: DbIndex, from: Slot) -> impl Iterator<Item = Slot> + '_ {
         let next = move |slot: &Slot| self.slots.next_volatile(db, slot.index() + 1);
         let behind = std::iter::successors(self.slots.next_volatile(db, from.index()), next);
@@ -158,22 +156,22 @@ impl Keyspace {
         behind.chain(before.take_while(move |slot| *slot < from))
     }
 
-    /// Whether there are hashes with fields that end.
+    /// Whether any hash has field TTLs.
     pub fn has_ending_fields(&self) -> bool {
         !self.field_expiry.is_empty()
     }
 
-    /// How many of them there are.
+    /// Number of hashes with field TTLs.
     pub fn hashes_with_ending_fields(&self) -> usize {
         self.field_expiry.len()
     }
 
-    /// How many of them are in this database.
+    /// Number of hashes with field TTLs in `db`.
     pub fn hashes_with_ending_fields_in(&self, db: DbIndex) -> usize {
         self.field_expiry.count(db)
     }
 
-    /// The slots that hold keys of this database, ascending, as they are when passed.
+    /// The non-empty slots of `db` in ascending order, evaluated lazily.
     pub fn used_slots(&self, db: DbIndex) -> impl Iterator<Item = Slot> + '_ {
         let next = move |slot: &Slot| self.slots.next_used(db, slot.index() + 1);
         std::iter::successors(self.slots.next_used(db, 0), next)
@@ -184,22 +182,23 @@ impl Keyspace {
         self.slots.next_used(db, from.index())
     }
 
-    /// The first slot at or after this one that holds keys of this database which end.
+    /// The first slot at or after `from` that has keys with a TTL in `db`.
     pub fn next_volatile_slot(&self, db: DbIndex, from: Slot) -> Option<Slot> {
         self.slots.next_volatile(db, from.index())
     }
 
-    /// Bytes that keys and values occupy, estimated from what was asked of the allocator.
+    /// Memory used by keys and values, estimated from allocation sizes.
     pub fn memory_used(&self) -> u64 {
         (0..self.databases()).map(|db| self.counters.get(DbIndex(db), Counted::Bytes)).sum()
     }
 
-    /// The first slot of the range that seems to hold keys or fields whose time has come.
+    /// The first slot in `range` that may have expired keys or fields.
     pub fn next_due_slot(&self, now: UnixMillis, range: Range<u16>) -> Option<Slot> {
         self.slots.next_due(now.0, range)
     }
 
-    /// All of them, in ascending order. What it takes to lock them is on its way from memory.
+    /// All slots in `range` that may have expired keys or fields, ascending. Prefetches their
+    /// locks.
     pub fn due_slots(&self, now: UnixMillis, range: Range<u16>) -> impl Iterator<Item = Slot> + '_ {
         let next = move |from| {
             let slot = self.slots.next_due(now.0, from..range.end)?;
@@ -209,8 +208,8 @@ impl Keyspace {
         std::iter::successors(next(range.start), move |slot| next(slot.get() + 1))
     }
 
-    /// Asks the processor to fetch what the removal of the first due key of each of these slots
-    /// reads: of all slots together, since each step of the way has to wait for the one before.
+    /// Prefetches the memory needed to remove each slot's first expired key. The loads depend on
+    /// each other, so each stage is batched across all slots.
     #[allow(unsafe_code)]
     pub fn prefetch_due(&self, held: &[SlotGuard<'_>]) {
         assert!(held.iter().all(|guard| guard.is_of(self)), "slots of another keyspace");
@@ -231,7 +230,7 @@ impl Keyspace {
         held.iter().filter_map(table).for_each(|(table, hash)| table.prefetch_entry(hash));
     }
 
-    /// Whether the slot seems to hold keys or fields whose time has come.
+    /// Whether the slot may have expired keys or fields.
     pub fn is_due(&self, slot: Slot, now: UnixMillis) -> bool {
         self.slots.is_due(slot, now.0)
     }
@@ -239,18 +238,21 @@ impl Keyspace {
     /// Watches a key whose slot is held.
     ///
     /// # Panics
-    /// When the guard is not the key's slot's.
+    /// If `guard` is not for the key's slot.
     pub fn watch(&self, guard: &SlotGuard<'_>, db: DbIndex, key: &Key<'_>) -> Watch {
-        assert!(guard.is_of(self) && guard.slot() == key.slot, "watched without its slot");
+        assert!(
+            guard.is_of(self) && guard.slot() == key.slot,
+            "watch requires the key's slot lock"
+        );
         self.watches.add(db, key)
     }
 
-    /// Large values that were removed, to be dropped where that may take time.
+    /// Takes the lazy-free queue: removed large values, to be dropped off the hot path.
     pub fn take_to_free(&self) -> Vec<Value> {
         std::mem::take(&mut *self.to_free.lock())
     }
 
-    /// How many of them there are at the moment.
+    /// Length of the lazy-free queue.
     pub fn to_free_len(&self) -> usize {
         self.to_free.lock().len()
     }

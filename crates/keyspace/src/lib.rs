@@ -1,12 +1,12 @@
-//! The data: 16384 slots in each database, what is in them, and who may touch them.
+//! The in-memory store: 16384 slots per database, their contents and their locks.
 //!
-//! Owns slot locks, tables, entries, the encodings of values, expiry, the capture of snapshots,
-//! watches and the accounting of memory. Leaves commands, replication, eviction policy and every
-//! clock to others: time comes in as `now`.
+//! Covers slot locks, hash tables, entries, value encodings, expiry, snapshot capture, watches and
+//! memory accounting. Commands, replication, eviction policy and clocks live elsewhere: time is
+//! passed in as `now`.
 //!
-//! **Invariants:** a table is touched only while its slot is held; an entry lives in exactly one
-//! place of one table; a snapshot gets every entry that existed at its beginning exactly once, as
-//! it was then.
+//! **Invariants:** a table is accessed only while its slot is held; an entry occupies exactly one
+//! position in one table; a snapshot receives every entry that existed at its start exactly once,
+//! as of that moment.
 
 mod access;
 mod collections;

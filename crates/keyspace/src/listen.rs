@@ -1,8 +1,8 @@
-//! Who keeps copies of keys elsewhere and has to hear of their changes.
+//! Change notifications for client-side caches and secondary indexes.
 //!
-//! There is one listener, which knows for whom it listens; the keyspace only knows in which slots.
-//! It hears of a change on the thread that makes it, while the slot is held. So does the observer, who
-//! keeps indexes over the keys of all slots.
+//! A single listener tracks its own subscribers; the keyspace only tracks which slots it listens
+//! to. A single observer maintains indexes across all slots. Both are called on the writing thread,
+//! while the slot is held.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,17 +13,17 @@ use crate::keyspace::{DbIndex, DbSet, Keyspace};
 
 const SLOT_WORDS: usize = Slot::COUNT as usize / 64;
 
-/// Hears of changes. It must not use the keyspace.
+/// Receives changes in subscribed slots. Must not access the keyspace.
 pub trait Listener: Send + Sync {
-    /// A key of a slot that is listened to was changed or removed, by the operation of this actor
-    /// (see [`crate::Db::set_actor`]). The slot is held.
+    /// Called when `actor` (see [`crate::Db::set_actor`]) changes or removes a key in a subscribed
+    /// slot. The slot is held.
     fn changed(&self, slot: Slot, key: &[u8], actor: u64);
 
     /// All keys may have changed (a flush, a swap, a new data set). The worker barrier is held.
     fn all_changed(&self);
 }
 
-/// Hears of the changes of all keys. It must not use the keyspace.
+/// Receives changes to all keys. Must not access the keyspace.
 pub trait Observer: Send + Sync {
     /// A key was changed or removed. Its slot is held.
     fn changed(&self, db: DbIndex, key: &[u8]);
@@ -32,18 +32,18 @@ pub trait Observer: Send + Sync {
     fn all_changed(&self, how: Upheaval);
 }
 
-/// What becomes of whole databases.
+/// A change that affects whole databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Upheaval {
-    /// These become empty.
+    /// These databases are flushed.
     Flushed(DbSet),
-    /// These two change places.
+    /// These two databases are swapped.
     Swapped(DbIndex, DbIndex),
-    /// All data are replaced by others.
+    /// The entire data set is replaced.
     Replaced,
 }
 
-/// Where is listened.
+/// The listener, the observer and their subscriptions.
 #[derive(Default)]
 pub(crate) struct Ears {
     listener: OnceLock<Arc<dyn Listener>>,
@@ -94,7 +94,7 @@ fn bit(slot: Slot) -> u64 {
     1 << (slot.index() % 64)
 }
 
-/// Notes that there is one more reason to look, or one less.
+/// Updates the interest count when a subscription is toggled.
 fn count(interests: &AtomicUsize, was: bool, is: bool) {
     match (was, is) {
         (false, true) => drop(interests.fetch_add(1, Ordering::Relaxed)),
@@ -104,16 +104,16 @@ fn count(interests: &AtomicUsize, was: bool, is: bool) {
 }
 
 impl Keyspace {
-    /// Who hears of changes from now on.
+    /// Installs the change listener.
     ///
     /// # Panics
     /// When there is a listener already.
     pub fn set_listener(&self, listener: Arc<dyn Listener>) {
-        assert!(self.watches.ears.listener.set(listener).is_ok(), "there is one listener");
+        assert!(self.watches.ears.listener.set(listener).is_ok(), "listener already set");
     }
 
-    /// Whether changes of this slot's keys are heard. Two calls for a slot must not meet; one that
-    /// is made while the slot is held is certain to cover every later change.
+    /// Enables or disables notifications for a slot. Calls for the same slot must not race. A call
+    /// made while the slot is held covers every later change.
     pub fn listen(&self, slot: Slot, on: bool) {
         let word = &self.watches.ears.slots.0[slot.index() / 64];
         let before = if on {
@@ -124,8 +124,8 @@ impl Keyspace {
         count(self.watches.interests(), before & bit(slot) != 0, on);
     }
 
-    /// Whether changes of every slot's keys are heard. Certain for operations that begin after the
-    /// next worker barrier, or after their thread has seen this call.
+    /// Enables or disables notifications for all slots. Guaranteed to cover operations that start
+    /// after the next worker barrier, or after their thread has observed this call.
     pub fn listen_everywhere(&self, on: bool) {
         let was = self.watches.ears.everywhere.swap(on, Ordering::SeqCst);
         count(self.watches.interests(), was, on);
@@ -133,23 +133,23 @@ impl Keyspace {
 }
 
 impl Keyspace {
-    /// Who observes the keys of all slots from now on, when that is asked for.
+    /// Installs the observer. `observe` enables its key notifications.
     ///
     /// # Panics
     /// When there is an observer already.
     pub fn set_observer(&self, observer: Arc<dyn Observer>) {
-        assert!(self.watches.ears.observer.set(observer).is_ok(), "there is one observer");
+        assert!(self.watches.ears.observer.set(observer).is_ok(), "observer already set");
     }
 
-    /// Whether the observer hears of changes of keys. Certain for operations that begin after the next worker
-    /// barrier. It hears of whole databases in any case.
+    /// Enables or disables key notifications to the observer. Guaranteed to cover operations that
+    /// start after the next worker barrier. Bulk changes are always reported.
     pub fn observe(&self, on: bool) {
         let was = self.watches.ears.observed.swap(on, Ordering::SeqCst);
         count(self.watches.interests(), was, on);
     }
 }
 
-/// What a view notes beside its operations, for those who asked: see [`crate::Db::note`].
+/// A key event that a `Db` can record: see [`crate::Db::enable_events`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Noted {
     /// A read found no such key.
@@ -162,7 +162,7 @@ pub enum Noted {
     Retyped,
 }
 
-/// What has been noted of which keys, in order.
+/// Recorded events with their keys, in order.
 pub type Notes = Vec<(Noted, DbIndex, Box<[u8]>)>;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Slot locks: one byte each, fair, handed over in order of arrival.
+//! Slot locks: one byte each, with fair FIFO handoff.
 //!
-//! A slot that somebody waits for is never free: who lets go of it grants it to the first in the
-//! queue, who picks it up when next polled. So nobody overtakes, and a taken lock costs nobody a
-//! sleep. Queues lie in a side table; a bit in the lock byte says that one exists.
+//! A slot with waiters is never free: unlocking grants it to the first waiter, which claims it on
+//! its next poll. So there is no barging, and contention never puts a worker thread to sleep. Wait
+//! queues live in a side table; a bit in the lock byte indicates that one exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -17,16 +17,16 @@ use slotward_types::Slot;
 
 use crate::keyspace::Keyspace;
 
-/// The slot is held, or granted to somebody who has not picked it up yet.
+/// The slot is held, or granted to a waiter that has not claimed it yet.
 const LOCKED: u8 = 1;
-/// Somebody waits in the side table. Changes only under the queue's mutex.
+/// The slot has a wait queue. Changes only under the queue's mutex.
 const QUEUED: u8 = 2;
-/// Granted, not yet picked up. [`Borrowed`] may take the slot from under the grant for a moment.
+/// Granted but not yet claimed. A [`BorrowedSlot`] may take the slot temporarily in this state.
 const GRANTED: u8 = 4;
 
 /// Queues are spread over this many mutexes.
 const QUEUES: usize = 64;
-/// Looks at a taken lock before giving up: about as long as a short command takes.
+/// Spin iterations before giving up, about the duration of a short command.
 const SPINS: usize = 100;
 
 /// A slot's lock byte.
@@ -44,7 +44,7 @@ impl LockByte {
         for _ in 0..SPINS {
             match self.0.load(Ordering::Relaxed) {
                 0 if self.try_take() => return true,
-                // Those who wait come first.
+                // Queued waiters have priority.
                 state if state & QUEUED != 0 => return false,
                 _ => std::hint::spin_loop(),
             }
@@ -52,16 +52,16 @@ impl LockByte {
         false
     }
 
-    /// Whether somebody waits who no longer spins.
+    /// Whether a waiter is queued (as opposed to spinning).
     pub(crate) fn has_queue(&self) -> bool {
         self.0.load(Ordering::Relaxed) & QUEUED != 0
     }
 
-    /// Takes what was granted.
+    /// Claims a granted lock.
     fn pick_up(&self) {
         loop {
             let state = self.0.load(Ordering::Relaxed);
-            // Without the bit, somebody has borrowed the slot and will give it back in a moment.
+            // If the bit is clear, the slot is borrowed and will be returned shortly.
             if state & GRANTED != 0
                 && self
                     .0
@@ -89,7 +89,7 @@ struct Waiter {
 
 type Queue = BTreeMap<Slot, VecDeque<Arc<Waiter>>>;
 
-/// Who waits for which slot.
+/// The per-slot wait queues.
 pub(crate) struct Queues(Box<[Mutex<Queue>]>);
 
 impl Queues {
@@ -101,14 +101,14 @@ impl Queues {
         &self.0[slot.index() % QUEUES]
     }
 
-    /// Queues up, unless the slot turns out to be free: then takes it and returns `None`.
+    /// Enqueues a waiter, or acquires the lock and returns `None` if it is free.
     fn enter(&self, slot: Slot, lock: &LockByte, waker: &Waker) -> Option<Arc<Waiter>> {
         let mut queue = self.of(slot).lock();
         loop {
             if lock.try_take() {
                 return None;
             }
-            // Set while the lock is taken, so that whoever holds it finds the queue.
+            // Set the bit while the lock is held, so that the holder sees the queue on unlock.
             let queued = lock.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |state| {
                 (state & LOCKED != 0).then_some(state | QUEUED)
             });
@@ -122,12 +122,12 @@ impl Queues {
         Some(waiter)
     }
 
-    /// Lets go of a slot that somebody may wait for.
+    /// Slow path of unlocking: grants the slot to the first waiter, if any.
     #[cold]
     fn hand_over(&self, slot: Slot, lock: &LockByte) {
         let mut queue = self.of(slot).lock();
         let Some(waiting) = queue.get_mut(&slot) else {
-            // The last one who waited has given up between the caller's look and ours.
+            // The last waiter cancelled after the caller's check.
             lock.0.store(0, Ordering::Release);
             return;
         };
@@ -164,7 +164,7 @@ impl Queues {
 }
 
 impl Keyspace {
-    /// The slot, if it is free or becomes so within a short spin and nobody waits for it.
+    /// Locks the slot if it has no waiters and becomes free within a short spin.
     #[inline]
     pub fn try_lock(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
@@ -173,28 +173,29 @@ impl Keyspace {
             self.slots.note_crowd(slot);
             lock.try_take_spinning()
         };
-        // Lazily: a guard that exists frees the slot when it is dropped.
+        // Construct the guard lazily: dropping it would unlock the slot.
         taken.then(|| SlotGuard { keyspace: self, slot })
     }
 
-    /// The same for somebody who can as well come back later: those who hold the slot need not hurry.
+    /// Like `try_lock`, for background work that can retry later. Does not signal contention to the
+    /// holder.
     pub(crate) fn look_in(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         self.lock_byte(slot).try_take_spinning().then(|| SlotGuard { keyspace: self, slot })
     }
 
-    /// Whether somebody has found the slot taken when this was last asked, or one of the 64 times before: it had
-    /// better be held as short as possible. The caller holds it.
+    /// Whether the slot was contended during the last 64 calls, in which case it should be held as
+    /// briefly as possible. The caller holds the slot.
     #[inline]
     pub fn is_crowded(&self, slot: Slot) -> bool {
         self.slots.is_crowded(slot)
     }
 
-    /// Waits for the slot in the order of arrival, which is the order of first polls.
+    /// Waits for the slot. Waiters are served in the order of their first poll.
     pub fn lock(&self, slot: Slot) -> LockWait<'_> {
         LockWait { keyspace: self, slot, waiter: None }
     }
 
-    /// Waits for the slot on a thread that may sleep.
+    /// Blocks the current thread until the slot is locked.
     pub fn lock_blocking(&self, slot: Slot) -> SlotGuard<'_> {
         struct Unpark(Thread);
         impl Wake for Unpark {
@@ -223,8 +224,8 @@ impl Keyspace {
         }
     }
 
-    /// Takes a slot for an action under the worker barrier, also from under a grant that was not
-    /// picked up: its owner sits on a worker that waits for the barrier.
+    /// Takes a slot under the worker barrier, even if it has an unclaimed grant: the grantee's
+    /// worker is stopped at the barrier.
     pub(crate) fn borrow_slot(&self, slot: Slot) -> Borrowed<'_> {
         let lock = self.lock_byte(slot);
         for spins in 0u64.. {
@@ -241,7 +242,8 @@ impl Keyspace {
             {
                 return Borrowed { keyspace: self, slot, granted: true };
             }
-            // A plain thread is inside, a snapshot's walk for instance. It will be out soon.
+            // A non-worker thread, such as a snapshot walk, holds the slot and will release it
+            // soon.
             if spins > SPINS as u64 {
                 std::thread::yield_now();
             }
@@ -268,7 +270,7 @@ impl Drop for Borrowed<'_> {
     }
 }
 
-/// A held slot. Dropping it frees the slot, or hands it to whoever waited longest.
+/// A held slot. Dropping it unlocks the slot or hands it to the first waiter.
 #[must_use]
 pub struct SlotGuard<'a> {
     keyspace: &'a Keyspace,
@@ -301,8 +303,8 @@ impl std::fmt::Debug for SlotGuard<'_> {
     }
 }
 
-/// Waits for a slot. May be dropped at any time: the place in the queue, or the slot if it was
-/// granted meanwhile, passes on.
+/// A future that locks a slot. Cancel safe: dropping it leaves the queue, or passes on a grant it
+/// has received.
 #[must_use = "a future does nothing unless polled"]
 pub struct LockWait<'a> {
     keyspace: &'a Keyspace,
@@ -317,7 +319,8 @@ impl<'a> Future for LockWait<'a> {
         let (keyspace, slot) = (self.keyspace, self.slot);
         let lock = keyspace.lock_byte(slot);
         if let Some(waiter) = &self.waiter {
-            // The waker goes in before the look: a grant that the look misses finds it.
+            // Register the waker before checking, so that a concurrent grant cannot lose the
+            // wakeup.
             *waiter.waker.lock() = Some(context.waker().clone());
             if !waiter.granted.load(Ordering::Acquire) {
                 return Poll::Pending;
@@ -345,16 +348,16 @@ impl Drop for LockWait<'_> {
     }
 }
 
-/// The slots that one operation holds. A single one is kept without an allocation.
+/// The slots held by one operation. Holding a single slot does not allocate.
 #[derive(Debug, Default)]
 pub struct Locked<'k> {
-    /// The lowest.
+    /// The lowest slot.
     first: Option<SlotGuard<'k>>,
     more: Vec<SlotGuard<'k>>,
 }
 
 impl<'k> Locked<'k> {
-    /// No slot.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
@@ -362,8 +365,8 @@ impl<'k> Locked<'k> {
     /// Adds a slot.
     ///
     /// # Panics
-    /// When it is not above all slots that are held: the order is what excludes deadlocks. When it
-    /// is another keyspace's.
+    /// If the slot is not above all held slots (lock ordering prevents deadlocks), or belongs to
+    /// another keyspace.
     pub fn push(&mut self, guard: SlotGuard<'k>) {
         let Some(first) = &self.first else {
             self.first = Some(guard);
@@ -375,10 +378,11 @@ impl<'k> Locked<'k> {
         self.more.push(guard);
     }
 
-    /// Adds a slot that was found free, in any order: whoever only tries waits for nobody.
+    /// Adds a slot acquired with `try_lock`. Any order is allowed, since `try_lock` cannot
+    /// deadlock.
     ///
     /// # Panics
-    /// When it is another keyspace's.
+    /// If the slot belongs to another keyspace.
     pub fn insert_free(&mut self, guard: SlotGuard<'k>) {
         let Some(first) = &mut self.first else {
             self.first = Some(guard);

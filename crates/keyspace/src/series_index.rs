@@ -1,4 +1,4 @@
-//! Which time series have which labels, in each database; and whether some follow others in other slots.
+//! Per-database label indexes for time series, and a flag for cross-slot compaction rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use slotward_types::slot_of;
 
 use crate::keyspace::{DbIndex, Keyspace};
 
-/// The labels of all series, kept beside the tables because a query asks for them across all slots.
+/// Inverted index of all series' labels, stored outside the tables because queries span all slots.
 ///
 /// It changes while the series' slot is held. Adding samples never touches it.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(crate) struct SeriesIndex {
 }
 
 impl SeriesIndex {
-    /// The series is at this key from now on.
+    /// Indexes a series stored at `key`.
     pub(crate) fn added(&self, db: DbIndex, key: &[u8], series: &Series) {
         if !series.labels().is_empty() {
             self.databases.write().entry(db.0).or_default().insert(key, series.labels());
@@ -31,7 +31,7 @@ impl SeriesIndex {
         }
     }
 
-    /// The series is at this key no more.
+    /// Removes the series at `key` from the index.
     pub(crate) fn removed(&self, db: DbIndex, key: &[u8], labels: &[Label]) {
         if !labels.is_empty()
             && let Some(index) = self.databases.write().get_mut(&db.0)
@@ -44,12 +44,12 @@ impl SeriesIndex {
         self.has_far_rules.store(true, Ordering::Relaxed);
     }
 
-    /// The database is empty. Gives what was known of it, which takes time to free.
+    /// Takes a flushed database's index, which may be slow to free.
     pub(crate) fn forget(&self, db: DbIndex) -> Option<LabelIndex> {
         self.databases.write().remove(&db.0)
     }
 
-    /// Two databases have changed places.
+    /// Swaps the indexes of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         let mut databases = self.databases.write();
         let (of_a, of_b) = (databases.remove(&a.0), databases.remove(&b.0));
@@ -57,7 +57,7 @@ impl SeriesIndex {
         of_b.into_iter().for_each(|index| drop(databases.insert(a.0, index)));
     }
 
-    /// What was noted elsewhere is true here now, and nothing else. Gives what was known before.
+    /// Replaces all indexes with those of `other` and returns the old ones.
     pub(crate) fn take_over(
         &self,
         other: &SeriesIndex,
@@ -71,15 +71,15 @@ impl SeriesIndex {
 }
 
 impl Keyspace {
-    /// The keys of the series whose labels fit all matchers, in no order. They may change, end or go at any
-    /// time: who looks at one under its slot's lock has to test it again.
+    /// Returns the keys of the series that satisfy all matchers, unordered. A series may change,
+    /// expire or be deleted at any time, so the caller must recheck it under its slot lock.
     pub fn find_series(&self, db: DbIndex, matchers: &[Matcher]) -> Vec<Arc<[u8]>> {
         let databases = self.series.databases.read();
         databases.get(&db.0).map(|index| index.find(matchers)).unwrap_or_default()
     }
 
-    /// Whether there has ever been a series with a compaction rule that leads into another slot: then
-    /// commands about one key may need more slots than that key's. Definite for a series whose slot is held.
+    /// Whether any series has ever had a cross-slot compaction rule, in which case single-key
+    /// commands may need additional slots. Reliable for a series whose slot is held.
     #[inline]
     pub fn has_far_rules(&self) -> bool {
         self.series.has_far_rules.load(Ordering::Relaxed)

@@ -1,5 +1,5 @@
-//! Where tables lie: one cache line for each slot with database 0's table in it, and arrays for the
-//! other databases, allocated at their first key.
+//! Table storage: one cache line per slot, containing database 0's table, and lazily allocated
+//! arrays for the other databases.
 #![allow(unsafe_code)]
 
 use std::cell::UnsafeCell;
@@ -17,20 +17,20 @@ use crate::table::{self, Table};
 
 const WORDS: usize = Slot::COUNT as usize / 64;
 
-/// See [`Slots::is_crowded`].
+/// See [`Slots::is_contended`].
 const CROWD_QUESTIONS: u8 = 64;
 
-/// When the keys of a table end; nothing until the first of them does.
+/// A table's expiry index; `None` while no key has a TTL.
 pub(crate) type Ends = Option<Box<ExpiryIndex>>;
 
-/// What belongs to a slot, in one cache line.
+/// Per-slot state, in one cache line.
 #[repr(C, align(64))]
 struct Header {
     lock: LockByte,
-    /// Since somebody found the slot taken, this many questions about it are left.
+    /// Remaining `is_contended` calls that return `true` since the last contention.
     crowd: AtomicU8,
-    /// How many homes the table has and where they are, for prefetches by those who do not hold the
-    /// slot. A pair that does not fit together fetches a useless line.
+    /// The table's home count and group array, for prefetching without the slot lock. An
+    /// inconsistent pair only wastes a prefetch.
     homes: AtomicU32,
     groups: AtomicPtr<u8>,
     table: UnsafeCell<Table<Entry>>,
@@ -42,17 +42,18 @@ const _: () = assert!(size_of::<Header>() == 64);
 type Tables = Box<[UnsafeCell<Table<Entry>>]>;
 type AllEnds = Box<[UnsafeCell<Ends>]>;
 
-/// A database other than its tables.
+/// Per-database state.
 struct Database {
     /// Slots with keys, one bit each.
     used: Marks,
-    /// Slots with keys that end.
+    /// Slots that have keys with a TTL.
     volatile: Marks,
-    /// Tables, unless they are in the headers.
+    /// The tables. Database 0 stores them in the headers instead.
     tables: OnceLock<Tables>,
-    /// When their keys end, unless that is in the headers.
+    /// The expiry indexes. Database 0 stores them in the headers instead.
     ends: OnceLock<AllEnds>,
-    /// Names what the database contains, however it is numbered. Changes by flush and swap.
+    /// Content ID: identifies the data independently of the database number. Changes on flush and
+    /// swap.
     content: AtomicU32,
 }
 
@@ -60,14 +61,14 @@ struct Database {
 pub(crate) struct Slots {
     headers: Box<[Header]>,
     databases: Box<[Database]>,
-    /// The earliest expiry in each slot, 0 = none: never later than the true one.
+    /// Lower bound on each slot's earliest expiry time; 0 means none.
     due: Box<[AtomicU64]>,
-    /// No database from this number on has had keys that end.
+    /// One past the highest database that may have keys with a TTL.
     databases_with_ends: AtomicU16,
     seed: u64,
 }
 
-// SAFETY: the cells are only used by who holds their slot, as the methods that lend them demand.
+// SAFETY: a cell is only accessed while its slot is held, as the accessors require.
 unsafe impl Sync for Slots {}
 // SAFETY: everything in it is owned and `Send`.
 unsafe impl Send for Slots {}
@@ -111,12 +112,12 @@ impl Slots {
         &self.headers[slot.index()].lock
     }
 
-    /// Somebody has found the slot taken.
+    /// Records contention on the slot.
     pub(crate) fn note_crowd(&self, slot: Slot) {
         self.headers[slot.index()].crowd.store(CROWD_QUESTIONS, Ordering::Relaxed);
     }
 
-    /// See [`crate::Keyspace::is_crowded`].
+    /// See [`crate::Keyspace::is_contended`].
     #[inline]
     pub(crate) fn is_crowded(&self, slot: Slot) -> bool {
         let crowd = &self.headers[slot.index()].crowd;
@@ -131,7 +132,7 @@ impl Slots {
         &self.databases[usize::from(db.0)]
     }
 
-    /// The table, if it is there already. May be used only while the slot is held.
+    /// The table, if allocated. May be used only while the slot is held.
     #[inline]
     pub(crate) fn table(&self, db: DbIndex, slot: Slot) -> Option<*mut Table<Entry>> {
         if db.0 == 0 {
@@ -140,7 +141,7 @@ impl Slots {
         self.database(db).tables.get().map(|tables| tables[slot.index()].get())
     }
 
-    /// The table, made if it is not there. May be used only while the slot is held.
+    /// The table, allocated if necessary. May be used only while the slot is held.
     #[inline]
     pub(crate) fn table_or_new(&self, db: DbIndex, slot: Slot) -> *mut Table<Entry> {
         if db.0 == 0 {
@@ -150,12 +151,12 @@ impl Slots {
         self.database(db).tables.get_or_init(make)[slot.index()].get()
     }
 
-    /// The databases that may have keys which end.
+    /// The databases that may have keys with a TTL.
     pub(crate) fn databases_with_ends(&self) -> impl Iterator<Item = DbIndex> + use<> {
         (0..self.databases_with_ends.load(Ordering::Relaxed)).map(DbIndex)
     }
 
-    /// When the keys of the table end, if any ever did. May be used only while the slot is held.
+    /// The table's expiry index cell, if allocated. May be used only while the slot is held.
     #[inline]
     pub(crate) fn ends(&self, db: DbIndex, slot: Slot) -> Option<*mut Ends> {
         if db.0 == 0 {
@@ -164,7 +165,8 @@ impl Slots {
         self.database(db).ends.get().map(|ends| ends[slot.index()].get())
     }
 
-    /// The same, made if it is not there. May be used only while the slot is held.
+    /// The table's expiry index cell, allocated if necessary. May be used only while the slot is
+    /// held.
     #[inline]
     pub(crate) fn ends_or_new(&self, db: DbIndex, slot: Slot) -> *mut Ends {
         if db.0 == 0 {
@@ -177,7 +179,8 @@ impl Slots {
         self.database(db).ends.get_or_init(make)[slot.index()].get()
     }
 
-    /// The table's groups came, went or moved. The caller holds the slot.
+    /// Updates the prefetch hint after the table was resized or replaced. The caller holds the
+    /// slot.
     #[inline]
     pub(crate) fn reshaped(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
         if db.0 == 0 {
@@ -205,29 +208,29 @@ impl Slots {
 
     // --- which slots hold keys
 
-    /// The slot got its first key, or lost its last one. The caller holds the slot.
+    /// Records whether the slot has keys. The caller holds the slot.
     pub(crate) fn set_used(&self, db: DbIndex, slot: Slot, used: bool) {
         mark(&self.database(db).used, slot, used);
     }
 
-    /// The first slot with keys from this number on.
+    /// The first non-empty slot at or after `from`.
     pub(crate) fn next_used(&self, db: DbIndex, from: usize) -> Option<Slot> {
         next_marked(&self.database(db).used, from)
     }
 
-    /// The slot got its first key that ends, or lost its last one. The caller holds the slot.
+    /// Records whether the slot has keys with a TTL. The caller holds the slot.
     pub(crate) fn set_volatile(&self, db: DbIndex, slot: Slot, volatile: bool) {
         mark(&self.database(db).volatile, slot, volatile);
     }
 
-    /// The first slot with keys that end from this number on.
+    /// The first slot at or after `from` that has keys with a TTL.
     pub(crate) fn next_volatile(&self, db: DbIndex, from: usize) -> Option<Slot> {
         next_marked(&self.database(db).volatile, from)
     }
 
     // --- expiry hints
 
-    /// A key of the slot was given this expiry. The caller holds the slot.
+    /// Lowers the slot's expiry hint to `at`, if that is earlier. The caller holds the slot.
     pub(crate) fn note_expiry(&self, slot: Slot, at: i64) {
         let at = at.max(1) as u64;
         let due = &self.due[slot.index()];
@@ -237,30 +240,32 @@ impl Slots {
         }
     }
 
-    /// Says anew when the first key of the slot ends, or the first field. The caller holds the slot.
+    /// Sets the hint to the slot's earliest key or field expiry time. The caller holds the slot.
     pub(crate) fn set_due(&self, slot: Slot, earliest: Option<UnixMillis>) {
         let earliest = earliest.map_or(0, |at| at.0.max(1) as u64);
         self.due[slot.index()].store(earliest, Ordering::Relaxed);
     }
 
-    /// Whether the slot may hold keys whose time has come.
+    /// Whether the slot may have expired keys.
     pub(crate) fn is_due(&self, slot: Slot, now: i64) -> bool {
         let due = self.due[slot.index()].load(Ordering::Relaxed);
         due != 0 && i64::try_from(due).is_ok_and(|due| due < now)
     }
 
-    /// The first slot of the range that may hold keys whose time has come.
+    /// The first slot in `range` that may have expired keys.
     pub(crate) fn next_due(&self, now: i64, range: Range<u16>) -> Option<Slot> {
         let due = &self.due[usize::from(range.start)..usize::from(range.end)];
-        // 0 stands for none, and becomes the latest.
+        // 0 means none; the subtraction wraps it to the maximum.
         let now = now.max(0) as u64;
         let is_due =
             |due: &AtomicU64| due.load(Ordering::Relaxed).wrapping_sub(1) < now.wrapping_sub(1);
         let found = if now == 0 { None } else { due.iter().position(is_due) };
-        found.map(|at| Slot::new(u64::from(range.start) + at as u64).expect("it has a hint"))
+        found.map(|at| {
+            Slot::new(u64::from(range.start) + at as u64).expect("slot number is in range")
+        })
     }
 
-    /// Notes that the keys of another keyspace are here now.
+    /// Merges in the expiry hints of another keyspace whose keys have moved here.
     pub(crate) fn take_over_due(&self, other: &Slots) {
         for (due, new) in self.due.iter().zip(&other.due) {
             let new = new.swap(0, Ordering::Relaxed);
@@ -281,7 +286,7 @@ impl Slots {
         self.database(db).content.store(content, Ordering::Relaxed);
     }
 
-    /// The database that has this content now.
+    /// The database that currently has this content ID.
     pub(crate) fn db_of(&self, content: u32) -> Option<DbIndex> {
         (0..self.databases()).map(DbIndex).find(|db| self.content(*db) == content)
     }
@@ -299,14 +304,14 @@ fn mark(marks: &Marks, slot: Slot, is_marked: bool) {
     }
 }
 
-/// The first slot with a mark from this number on.
+/// The first marked slot at or after `from`.
 fn next_marked(marks: &Marks, from: usize) -> Option<Slot> {
     let mut mask = u64::MAX << (from % 64);
     for (index, word) in marks.iter().enumerate().skip(from / 64) {
         let found = word.load(Ordering::Relaxed) & mask;
         if found != 0 {
             let number = index as u64 * 64 + u64::from(found.trailing_zeros());
-            return Some(Slot::new(number).expect("there is a bit for each slot only"));
+            return Some(Slot::new(number).expect("slot number is in range"));
         }
         mask = u64::MAX;
     }

@@ -1,13 +1,14 @@
-//! Snapshots without fork: who gets a group's entries, and when.
+//! Forkless point-in-time snapshots.
 //!
-//! Each home of a table carries a stamp: the number of the newest snapshot that has its entries. Who
-//! is about to change a home whose stamp is below the newest running snapshot delivers its entries
-//! to every snapshot above the stamp, and stamps it. The walk does the same with all homes in turn.
-//! A home born by a split inherits the stamp, one born with a table is stamped as delivered: what it
-//! will hold is newer than every running snapshot.
+//! Each home of a table carries a stamp: the number of the newest snapshot that has its entries.
+//! Before changing a home whose stamp is below the newest running snapshot, a writer delivers its
+//! entries to every snapshot above the stamp and updates the stamp. The background walk does the
+//! same for every home. A home created by a split inherits the stamp. A new table's home is stamped
+//! as delivered, since its entries are newer than every running snapshot.
 //!
-//! What a database contains has a name that survives `SWAPDB`, and a flush during a snapshot hands
-//! the old tables over to be walked, so a snapshot finds what it began with wherever it is now.
+//! A database's data has a content ID that follows it through `SWAPDB`, and a flush during a
+//! snapshot retains the old tables for the walk. So a snapshot always finds the data it started
+//! with.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -20,66 +21,66 @@ use crate::keyspace::{DbIndex, Keyspace};
 use crate::table::{Home, Table};
 use crate::value::EntryRef;
 
-/// Stamps have 16 bits. At the last number, running snapshots and all stamps are numbered anew.
+/// Stamps have 16 bits. When the numbers run out, running snapshots and all stamps are renumbered.
 const NUMBER_MAX: u16 = if cfg!(test) { 20 } else { u16::MAX };
-/// Nobody spins for this one.
+/// Means that no slot is contended.
 const NO_SLOT: u16 = Slot::COUNT;
-/// Homes that the walk delivers before it lets others in.
+/// Maximum number of homes that the walk delivers per lock acquisition.
 const HOMES_AT_ONCE: usize = 16;
-/// So often the walk leaves a slot to others. Then it waits for its turn, and has others wait: it must come to an end
-/// where a slot is never free.
+/// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
+/// yield, so that it makes progress on a permanently busy slot.
 const TURNS_LEFT_MAX: u8 = 4;
-/// Homes whose entries are fetched from memory before their turn.
+/// Prefetch distance, in homes.
 const HOMES_FETCHED: Home = 2;
 
 /// A running snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId(u64);
 
-/// Where a snapshot's entries go.
+/// Receives a snapshot's entries.
 pub trait SnapshotSink: Send + Sync {
     /// Called under a slot lock, by the snapshot's walk, with entries that have not been delivered yet.
     /// `db` is the database as it was numbered when the snapshot began. Must be quick, and must not use
     /// the keyspace.
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>);
 
-    /// The same by somebody else, ahead of the walk: whoever is about to change the entries, or the walk
-    /// of another snapshot.
+    /// Like `group`, but called ahead of the walk, by a writer about to change the entries or by
+    /// another snapshot's walk.
     fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         self.group(db, entries);
     }
 }
 
-/// How a turn of a walk has ended.
+/// The result of one step of a snapshot walk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalkStep {
     /// There is more to deliver.
     Part,
-    /// The same, and others want the slot that is next: they had better have it alone for a moment, since handing it
-    /// to and fro takes them far longer than their work.
+    /// There is more to deliver, but the next slot is contended. The caller should back off
+    /// briefly, because lock handoffs cost the other threads far more than their own work.
     UntilWanted,
-    /// The snapshot has all entries, or has ended.
+    /// The snapshot is complete or has been ended.
     All,
 }
 
-/// How far a snapshot's walk has come.
+/// The position of a snapshot walk.
 #[derive(Debug, Default, Clone)]
 pub struct WalkCursor {
-    /// Index into the contents that the snapshot began with.
+    /// Index into the snapshot's `contents`.
     content: usize,
     /// The next slot's number.
     slot: usize,
     /// The next home in it.
     home: Home,
-    /// How many turns one after the other have left the slot to others.
+    /// Number of consecutive steps that yielded the slot.
     turns_left: u8,
-    /// The slots that are walked, ascending; all if it does not say.
+    /// The slots to walk, ascending; `None` for all.
     only: Option<Arc<[Slot]>>,
 }
 
 impl WalkCursor {
-    /// A walk through these slots, ascending. The sink may get entries of others all the same: of those
-    /// that are about to change.
+    /// Restricts the walk to `slots`, which must be ascending. The sink may still receive entries
+    /// of other slots from writers.
     pub fn within(slots: Arc<[Slot]>) -> WalkCursor {
         WalkCursor { only: Some(slots), ..WalkCursor::default() }
     }
@@ -92,8 +93,8 @@ impl WalkCursor {
         (self.content, self.slot, self.home) = (self.content + 1, 0, 0);
     }
 
-    /// Goes on at this slot, which is the next with entries. False if it is not to be walked: then it stands
-    /// before the next one that is.
+    /// Moves to `slot`, the next non-empty one. If it is excluded, moves to the next included slot
+    /// and returns `false`.
     fn enter(&mut self, slot: Slot) -> bool {
         if slot.index() > self.slot {
             (self.slot, self.home) = (slot.index(), 0);
@@ -112,17 +113,17 @@ impl WalkCursor {
 
 struct Snapshot {
     id: SnapshotId,
-    /// What stamps are compared with. Rises from one snapshot to the next.
+    /// The increasing sequence number that stamps are compared with.
     number: u16,
     sink: Arc<dyn SnapshotSink>,
-    /// Which contents it is about, and how their databases were numbered at its beginning.
+    /// The content IDs covered, with their database numbers at the snapshot's start.
     contents: Vec<(u32, DbIndex)>,
 }
 
-/// Tables that a flush took out while snapshots still need them.
+/// Flushed tables that running snapshots still need.
 struct Handed {
     content: u32,
-    /// Ascending.
+    /// Sorted by slot.
     tables: Mutex<Vec<(Slot, Table<Entry>)>>,
 }
 
@@ -141,15 +142,15 @@ pub(crate) struct State {
 /// [`Keyspace::borrow_slot`]. The walk only tries the former, so the two orders never block each
 /// other.
 pub(crate) struct Snapshots {
-    /// The highest number that runs, 0 = none: a stamp below it calls for a delivery.
+    /// The highest running snapshot number, or 0. A home with a lower stamp must be delivered.
     newest: AtomicU16,
-    /// The number of the slot for which somebody spins: a walk may have it.
+    /// The slot that a thread is spinning on. A walk that holds it should yield.
     wanted: AtomicU16,
     pub(crate) state: RwLock<State>,
 }
 
 impl Snapshots {
-    /// The first contents are numbered as their databases.
+    /// Initial content IDs equal the database numbers.
     pub(crate) fn new(next_content: u32) -> Self {
         let state = State {
             running: Vec::new(),
@@ -171,10 +172,10 @@ impl Snapshots {
         self.newest.load(Ordering::Acquire)
     }
 
-    /// Has a walk, if it is in this slot, give it up soon.
+    /// Asks a walk that holds this slot to yield it soon.
     #[cold]
     pub(crate) fn hurry(&self, slot: Slot) {
-        // Every write reads what lies beside the mark.
+        // Avoid needless stores: every write reads `newest`, which is in the same cache line.
         if self.newest() != 0 {
             self.wanted.store(slot.get(), Ordering::Relaxed);
         }
@@ -185,7 +186,7 @@ impl Snapshots {
         self.state.read().last_number == 0
     }
 
-    /// Delivers a home before it changes, if snapshots want it. The caller holds the slot.
+    /// Delivers a home to the snapshots that need it, before it changes. The caller holds the slot.
     #[inline]
     pub(crate) fn capture(
         &self,
@@ -195,7 +196,7 @@ impl Snapshots {
     ) {
         let newest = self.newest();
         if newest != 0 && table.stamp(home) < newest {
-            // They are far from each other in memory: all ways there at once, not one after the other.
+            // The entries are scattered in memory, so overlap their cache misses.
             table.prefetch_entries(home);
             self.state.read().deliver(None, content(), table, home);
         }
@@ -203,8 +204,8 @@ impl Snapshots {
 }
 
 impl State {
-    /// Delivers a home to the snapshots that have not got it; `walker` is the one whose walk it is.
-    /// Returns how many entries there were.
+    /// Delivers a home to the snapshots that lack it and returns the entry count. `walker` is the
+    /// snapshot being walked, if any.
     fn deliver(
         &self,
         walker: Option<SnapshotId>,
@@ -233,11 +234,11 @@ impl State {
     }
 
     pub(crate) fn new_content(&mut self) -> u32 {
-        self.next_content = self.next_content.checked_add(1).expect("four billion flushes");
+        self.next_content = self.next_content.checked_add(1).expect("content ID overflow");
         self.next_content - 1
     }
 
-    /// Keeps tables that a flush takes out if a snapshot needs them, else gives them back.
+    /// Retains flushed tables if a snapshot needs them; otherwise returns them.
     pub(crate) fn hand_over(
         &mut self,
         content: u32,
@@ -260,7 +261,7 @@ impl State {
         self.running.iter().find(|snapshot| snapshot.id == id)
     }
 
-    /// The stamp that means, after numbering anew, what this one means now.
+    /// The equivalent of `stamp` after renumbering.
     fn renumbered(&self, stamp: u16) -> u16 {
         self.running.iter().filter(|snapshot| snapshot.number <= stamp).count() as u16
     }
@@ -274,7 +275,7 @@ impl State {
 }
 
 impl Keyspace {
-    /// Begins a snapshot of this instant. The caller holds the worker barrier.
+    /// Starts a point-in-time snapshot. The caller holds the worker barrier.
     pub fn begin_snapshot(&self, sink: Arc<dyn SnapshotSink>) -> SnapshotId {
         let mut state = self.snapshots.state.write();
         if state.last_number == NUMBER_MAX {
@@ -305,14 +306,14 @@ impl Keyspace {
             handed.tables.lock().iter_mut().for_each(|(_, table)| state.renumber_table(table));
         }
         let count = state.running.len() as u16;
-        assert!(count < NUMBER_MAX, "{count} snapshots at once");
+        assert!(count < NUMBER_MAX, "too many concurrent snapshots: {count}");
         state.running.iter_mut().zip(1..).for_each(|(snapshot, number)| snapshot.number = number);
         state.last_number = count;
         self.snapshots.newest.store(count, Ordering::Release);
     }
 
-    /// Delivers about so many entries that the snapshot has not got yet. Takes slot locks itself; the caller must
-    /// hold none.
+    /// Delivers about `budget_entries` more entries to the snapshot. Takes slot locks itself; the
+    /// caller must hold none.
     pub fn walk_snapshot(
         &self,
         id: SnapshotId,
@@ -346,8 +347,8 @@ impl Keyspace {
         WalkStep::Part
     }
 
-    /// Delivers from the next used slot of a database. Returns what that costs of the budget, `None` if others want
-    /// the slot.
+    /// Delivers entries from the database's next non-empty slot. Returns the budget used, or `None`
+    /// if the slot is contended.
     #[allow(unsafe_code)]
     fn walk_live(
         &self,
@@ -357,7 +358,8 @@ impl Keyspace {
         left: usize,
     ) -> Option<usize> {
         let Some(slot) = self.slots.next_used(db, cursor.slot) else {
-            // Looked at without a lock: a flush or swap in between shows in the database's content.
+            // That check took no lock; a concurrent flush or swap would have changed the content
+            // ID.
             let _state = self.snapshots.state.read();
             if self.slots.content(db) == content {
                 cursor.next_content();
@@ -368,10 +370,11 @@ impl Keyspace {
             return Some(0);
         }
         self.snapshots.wanted.store(NO_SLOT, Ordering::Relaxed);
-        // A slot that is granted to a thread that sleeps is of use to nobody until it has woken.
+        // Avoid blocking if possible: a slot granted to a sleeping thread is unusable until that
+        // thread wakes.
         let insists = cursor.turns_left >= TURNS_LEFT_MAX;
         let _guard = if insists { self.lock_blocking(slot) } else { self.look_in(slot)? };
-        // Whoever writes to the state may wait for this slot.
+        // Only try: a writer of `state` may be waiting for this slot.
         let Some(state) = self.snapshots.state.try_read() else { return Some(0) };
         if self.slots.content(db) != content {
             return Some(0);
@@ -423,7 +426,7 @@ fn walk_handed(
     walk_table(state, (id, handed.content), (*slot, table), cursor, left, || false)
 }
 
-/// Delivers some homes of a table, from the cursor on, until others want it.
+/// Delivers a batch of homes starting at the cursor. Stops early on contention.
 fn walk_table(
     state: &State,
     (id, content): (SnapshotId, u32),

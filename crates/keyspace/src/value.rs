@@ -1,4 +1,4 @@
-//! What a key can hold: the types, their names, and how they are lent and handed over.
+//! Value types and encodings, in borrowed and owned form.
 
 use slotward_json::Document;
 use slotward_sketch::{Sketch, SketchKind};
@@ -8,7 +8,7 @@ use slotward_types::UnixMillis;
 
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 
-/// A key holds another type than the operation is for.
+/// Error for an operation on a key of the wrong type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the key holds a value of another type")]
 pub struct WrongType;
@@ -32,18 +32,18 @@ pub enum Kind {
     Array,
     /// A vector set.
     VectorSet,
-    /// A filter, a sketch of counts, a digest.
+    /// A probabilistic structure: a filter, a frequency sketch or a t-digest.
     Sketch(SketchKind),
     /// A JSON document.
     Json,
     /// A time series.
     Series,
-    /// Texts that complete what somebody types.
+    /// An autocomplete dictionary.
     Suggestions,
 }
 
 impl Kind {
-    /// The name that `TYPE` replies.
+    /// The name that `TYPE` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -62,7 +62,7 @@ impl Kind {
     }
 }
 
-/// How a value is kept, under the names that `OBJECT ENCODING` replies.
+/// A value's encoding, as reported by `OBJECT ENCODING`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Encoding {
     /// A string that is an integer.
@@ -73,7 +73,7 @@ pub enum Encoding {
     Raw,
     /// A packed small collection.
     ListPack,
-    /// A packed small hash with fields that end.
+    /// A packed small hash with field TTLs.
     ListPackEx,
     /// A list in several packed nodes.
     QuickList,
@@ -81,7 +81,7 @@ pub enum Encoding {
     HashTable,
     /// A small set of integers.
     IntSet,
-    /// An ordered index with a table beside it.
+    /// An ordered index paired with a hash table.
     SkipList,
     /// A stream.
     Stream,
@@ -90,7 +90,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// The name that `OBJECT ENCODING` replies.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Encoding::Int => "int",
@@ -108,7 +108,7 @@ impl Encoding {
     }
 }
 
-/// Up to where collections stay packed. Names and defaults are Redis's settings.
+/// Size limits of the packed encodings. Names and defaults match Redis's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
@@ -125,11 +125,11 @@ pub struct EncodingLimits {
     pub zset_max_listpack_entries: usize,
     /// `zset-max-listpack-value`
     pub zset_max_listpack_value: usize,
-    /// `list-max-listpack-size`: elements when positive, a class of bytes when negative.
+    /// `list-max-listpack-size`: an element count if positive, a byte size class if negative.
     pub list_max_listpack_size: i64,
     /// `list-compress-depth`: accepted; nodes are not compressed in memory.
     pub list_compress_depth: usize,
-    /// `stream-node-max-bytes`: a block of a stream that would reach this is ended; 0 = no limit.
+    /// `stream-node-max-bytes`: size at which a new stream block is started; 0 = no limit.
     pub stream_node_max_bytes: usize,
     /// `stream-node-max-entries`: entries in a block, removed ones included; 0 = no limit.
     pub stream_node_max_entries: usize,
@@ -153,7 +153,7 @@ impl Default for EncodingLimits {
     }
 }
 
-/// A string value, lent.
+/// A borrowed string value.
 #[derive(Debug, Clone, Copy)]
 pub enum Str<'a> {
     /// An integer, kept unboxed; its text is the canonical decimal one.
@@ -163,7 +163,7 @@ pub enum Str<'a> {
 }
 
 impl<'a> Str<'a> {
-    /// How many bytes its text has.
+    /// Length of the string form in bytes.
     #[allow(clippy::len_without_is_empty)] // An empty string value is a value like any other.
     pub fn len(&self) -> usize {
         match self {
@@ -172,7 +172,7 @@ impl<'a> Str<'a> {
         }
     }
 
-    /// Calls with the text.
+    /// Calls `with` on the string's bytes.
     pub fn with_bytes<R>(&self, with: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Str::Int(value) => with(itoa::Buffer::new().format(*value).as_bytes()),
@@ -185,8 +185,8 @@ impl<'a> Str<'a> {
         self.with_bytes(<[u8]>::to_vec)
     }
 
-    /// The integer that this is the canonical text of (Redis's rule: no sign `+`, no leading zero,
-    /// no space, within 64 bits).
+    /// Parses the string as a canonical integer. As in Redis: no `+`, leading zeros or spaces, and
+    /// within 64 bits.
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Str::Int(value) => Some(*value),
@@ -213,7 +213,7 @@ impl<'a> Str<'a> {
     }
 }
 
-/// The `i64` whose canonical decimal text these bytes are.
+/// Parses a canonical decimal `i64`.
 pub(crate) fn parse_int(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes {
         [b'-', rest @ ..] => (true, rest),
@@ -236,7 +236,7 @@ pub(crate) fn parse_int(bytes: &[u8]) -> Option<i64> {
     }
 }
 
-/// A string value, owned.
+/// An owned string value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StrBuf {
     /// An integer.
@@ -246,12 +246,12 @@ pub enum StrBuf {
 }
 
 impl StrBuf {
-    /// These bytes, as an integer if they are the canonical text of one.
+    /// Copies `bytes`, or stores an integer if they are its canonical decimal form.
     pub fn from_bytes(bytes: &[u8]) -> StrBuf {
         parse_int(bytes).map_or_else(|| StrBuf::Bytes(bytes.to_vec()), StrBuf::Int)
     }
 
-    /// Lends the string.
+    /// Borrows the string.
     pub fn as_str(&self) -> Str<'_> {
         match self {
             StrBuf::Int(value) => Str::Int(*value),
@@ -260,7 +260,7 @@ impl StrBuf {
     }
 }
 
-/// A value of any type, lent.
+/// A borrowed value of any type.
 #[derive(Debug, Clone, Copy)]
 pub enum ValueRef<'a> {
     /// A string.
@@ -285,12 +285,12 @@ pub enum ValueRef<'a> {
     Json(&'a Document),
     /// A time series.
     Series(&'a Series),
-    /// Texts that complete what somebody types.
+    /// An autocomplete dictionary.
     Suggestions(&'a Suggestions),
 }
 
 impl ValueRef<'_> {
-    /// Its type.
+    /// The value's type.
     pub fn kind(&self) -> Kind {
         match self {
             ValueRef::String(_) => Kind::String,
@@ -308,12 +308,12 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The type's name, as `TYPE` replies it.
+    /// The type name that `TYPE` returns.
     pub fn type_name(&self) -> &'static str {
         self.kind().name()
     }
 
-    /// How it is kept.
+    /// The value's encoding.
     pub fn encoding(&self) -> Encoding {
         match self {
             ValueRef::String(string) => string.encoding(),
@@ -323,7 +323,7 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => zset.encoding(),
             ValueRef::Stream(_) => Encoding::Stream,
             ValueRef::Array(_) => Encoding::SlicedArray,
-            // To Redis these are values of modules, and those have no encoding of their own.
+            // In Redis these are module types, which have no encoding of their own.
             ValueRef::VectorSet(_)
             | ValueRef::Sketch(_)
             | ValueRef::Series(_)
@@ -332,12 +332,12 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The encoding's name, as `OBJECT ENCODING` replies it.
+    /// The encoding name that `OBJECT ENCODING` returns.
     pub fn encoding_name(&self) -> &'static str {
         self.encoding().name()
     }
 
-    /// The memory of its content, without the key and its entry.
+    /// Memory used by the value, excluding the key and entry.
     pub fn content_bytes(&self) -> usize {
         match self {
             ValueRef::String(string) => string.len(),
@@ -374,7 +374,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// A value of any type, owned.
+/// An owned value of any type.
 #[derive(Debug)]
 pub enum Value {
     /// A string.
@@ -399,12 +399,12 @@ pub enum Value {
     Json(Document),
     /// A time series.
     Series(Box<Series>),
-    /// Texts that complete what somebody types.
+    /// An autocomplete dictionary.
     Suggestions(Box<Suggestions>),
 }
 
 impl Value {
-    /// Lends the value.
+    /// Borrows the value.
     pub fn as_ref(&self) -> ValueRef<'_> {
         match self {
             Value::String(string) => ValueRef::String(string.as_str()),
@@ -423,29 +423,29 @@ impl Value {
     }
 }
 
-/// A key with what it holds, lent.
+/// A borrowed key and value.
 #[derive(Debug, Clone, Copy)]
 pub struct EntryRef<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// What it holds.
+    /// The value.
     pub value: ValueRef<'a>,
-    /// When it ends, if it does.
+    /// The expiry time, if any.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// What `OBJECT`, `DEBUG OBJECT` and `MEMORY USAGE` tell about a key.
+/// Key metadata for `OBJECT`, `DEBUG OBJECT` and `MEMORY USAGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectInfo {
-    /// How the value is kept.
+    /// The value's encoding.
     pub encoding: Encoding,
-    /// Bytes that key and value occupy, with their share of allocations.
+    /// Memory used by the key and value, including allocation overhead.
     pub memory_bytes: usize,
-    /// Bytes of the value's content, roughly as `DUMP` would have them.
+    /// Approximate size of the value in `DUMP` format.
     pub serialized_bytes: usize,
-    /// Seconds since it was last used, or changed, as the rule in force has it.
+    /// Seconds since the last access or modification, depending on the access rule.
     pub idle_seconds: u64,
-    /// Its counter of uses, if the rule in force counts them.
+    /// The LFU counter, if LFU is in effect.
     pub use_count: u8,
     /// Always 1: values are not shared.
     pub refcount: u32,

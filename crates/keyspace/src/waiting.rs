@@ -1,11 +1,10 @@
-//! Who waits for keys: a side table that costs nothing to those who touch other slots.
+//! Clients blocked on keys, in a side table that adds no cost for other slots.
 //!
-//! A key that changes while somebody waits for it is noted as *ready*. Whoever changed it, still
-//! holding its slot, takes the ready keys and serves those who wait for them, in the order in which
-//! they came; so nobody else sees an element that was pushed for somebody who waits.
+//! A key that changes while it has waiters is marked *ready*. The writer, still holding the slot,
+//! takes the ready keys and serves their waiters in FIFO order. So no other client sees an element
+//! pushed for a blocked client.
 //!
-//! **Invariant:** a key is ready only while somebody waits for it, and is taken only by who holds
-//! its slot.
+//! **Invariant:** a key is ready only while it has waiters, and only its slot's holder takes it.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -20,10 +19,10 @@ use crate::lock::Locked;
 use crate::value::Kind;
 use crate::watch::{Interests, Watches};
 
-/// Somebody who waits. What it is, its owner knows.
+/// An opaque handle to a blocked client.
 pub type Waiter = Arc<dyn Any + Send + Sync>;
 
-/// What a key has to hold to be worth waking for.
+/// The value types for which a waiter is woken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted(u32);
 
@@ -36,12 +35,12 @@ impl Wanted {
             Kind::List => 1,
             Kind::ZSet => 1 << 1,
             Kind::Stream => 1 << 2,
-            // Nobody waits for these.
+            // No command blocks on other types.
             _ => 1 << 3,
         })
     }
 
-    /// Anything at all: also that the key is gone, or holds something else.
+    /// Any state, including deletion or a type change.
     pub const ANYTHING: Wanted = Wanted(u32::MAX);
 
     const fn covers(self, held: Wanted) -> bool {
@@ -49,30 +48,30 @@ impl Wanted {
     }
 }
 
-/// A key that changed while somebody waited for it.
+/// A key that changed while it had waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadyKey {
-    /// Its slot.
+    /// The key's slot.
     pub slot: Slot,
-    /// Its database.
+    /// The key's database.
     pub db: DbIndex,
     /// The key.
     pub key: Box<[u8]>,
-    /// Orders ready keys by when they became so.
+    /// Sequence number, assigned when the key became ready.
     at: u64,
 }
 
-/// Who waits for one key.
+/// The waiters of one key.
 #[derive(Default)]
 struct Awaited {
-    /// By number, so in the order in which they came.
+    /// Keyed by sequence number, so in FIFO order.
     waiters: BTreeMap<u64, (Wanted, Waiter)>,
-    /// What any of them has ever wanted.
+    /// Union of the masks of all past and present waiters.
     wanted: u32,
     ready: bool,
 }
 
-/// Who waits for the keys of one slot, and which of these are ready.
+/// One slot's waiters and ready keys.
 #[derive(Default)]
 pub(crate) struct AwaitedKeys {
     by_db: BTreeMap<DbIndex, BTreeMap<Box<[u8]>, Awaited>>,
@@ -84,7 +83,7 @@ impl AwaitedKeys {
         self.by_db.is_empty()
     }
 
-    /// The key changed. True if it was not ready before.
+    /// Marks the key ready if it has waiters. Returns `true` if it became ready.
     pub(crate) fn changed(&mut self, slot: Slot, db: DbIndex, key: &[u8], at: u64) -> bool {
         let awaited = self.by_db.get_mut(&db).and_then(|keys| keys.get_mut(key));
         let Some(awaited) = awaited.filter(|awaited| !awaited.ready) else { return false };
@@ -93,12 +92,13 @@ impl AwaitedKeys {
         true
     }
 
-    /// The keys that somebody waits for, for those who change them all at once.
+    /// All keys with waiters, for bulk changes.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (DbIndex, &[u8])> {
         self.by_db.iter().flat_map(|(db, keys)| keys.keys().map(|key| (*db, &**key)))
     }
 
-    /// How many keys somebody waits for, and how many of them may also be gone for that.
+    /// Returns the number of keys with waiters, and how many of them have a waiter that also wakes
+    /// on deletion.
     fn counts(&self) -> (usize, usize) {
         let keys = self.by_db.values().flat_map(BTreeMap::values);
         keys.fold((0, 0), |(all, absent), awaited| {
@@ -121,8 +121,8 @@ impl AwaitedKeys {
         awaited.waiters.insert(number, (wanted, waiter)).is_none()
     }
 
-    /// Takes a waiter out. Returns how many there were of it (none or one), and how many keys are
-    /// not ready any more, since nobody waits for them.
+    /// Removes a waiter. Returns the number of waiters removed (0 or 1) and the number of ready
+    /// keys dropped because they have no waiters left.
     fn remove(&mut self, db: DbIndex, key: &[u8], number: u64) -> (usize, usize) {
         let Some(keys) = self.by_db.get_mut(&db) else { return (0, 0) };
         let Some(awaited) = keys.get_mut(key) else { return (0, 0) };
@@ -166,7 +166,7 @@ impl AwaitedKeys {
     }
 }
 
-/// Somebody's place in the queues of some keys. Dropping it ends the wait.
+/// A waiter's registration on some keys. Dropping it ends the wait.
 #[must_use = "dropping it ends the wait"]
 pub struct Waiting {
     watches: Arc<Watches>,
@@ -176,7 +176,7 @@ pub struct Waiting {
 }
 
 impl Keyspace {
-    /// Queues a waiter behind all that wait for these keys, whose slots are held.
+    /// Appends a waiter to the queues of these keys, whose slots must be held.
     ///
     /// # Panics
     /// When a slot is not held.
@@ -193,7 +193,7 @@ impl Keyspace {
         let mut waiting =
             Waiting { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
         for key in keys {
-            assert!(held.holds(key.slot), "waits for a key of slot {}, not held", key.slot);
+            assert!(held.holds(key.slot), "cannot wait on a key: slot {} is not held", key.slot);
             let mut is_new = false;
             self.watches.change(key.slot, |interests| {
                 is_new = interests.awaited.add(db, key.bytes, number, wanted, Arc::clone(waiter));
@@ -206,7 +206,8 @@ impl Keyspace {
         waiting
     }
 
-    /// How many keys somebody waits for; and how many somebody would also hear of if they were gone.
+    /// Returns the number of keys with waiters, and how many of them have a waiter that also wakes
+    /// on deletion.
     pub fn awaited_keys(&self) -> (usize, usize) {
         let (mut all, mut absent) = (0, 0);
         self.watches.look_at_all(|interests| {
@@ -217,13 +218,13 @@ impl Keyspace {
         (all, absent)
     }
 
-    /// Whether any key is ready, here or in slots that others hold.
+    /// Whether any key is ready, in any slot.
     #[inline]
     pub fn has_ready(&self) -> bool {
         self.watches.ready_count() > 0
     }
 
-    /// Slots with ready keys, as they are when passed.
+    /// The slots with ready keys. Not an atomic snapshot.
     pub fn ready_slots(&self) -> Vec<Slot> {
         self.watches.slots_where(|interests| !interests.awaited.ready.is_empty())
     }
@@ -244,8 +245,8 @@ impl Keyspace {
         taken
     }
 
-    /// The first who came after the one with this number (0: the first of all) and waits for the
-    /// key to hold what it does: a value of this kind, or none.
+    /// Returns the first waiter after sequence number `after` (0 to start) that wakes for the key's
+    /// current type, `held` (`None` if deleted).
     pub fn next_waiter(
         &self,
         key: &ReadyKey,
@@ -261,7 +262,7 @@ impl Keyspace {
         self.watches.end_wait(key.slot, key.db, &key.key, number);
     }
 
-    /// A ready key that was taken could not be dealt with: it is ready again, as before.
+    /// Requeues a ready key that could not be served, in its original order.
     pub fn put_ready_back(&self, key: &ReadyKey) {
         self.watches.mark_ready(key.slot, key.db, &key.key, key.at);
     }

@@ -1,5 +1,5 @@
-//! Who wants to know that a key changed: `WATCH`, those who wait for a key ([`crate::waiting`]), and
-//! the one who listens ([`crate::listen`]).
+//! Dispatches key changes to `WATCH`, blocked clients ([`crate::waiting`]) and listeners
+//! ([`crate::listen`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ const SHARDS: usize = 64;
 struct Watched {
     db: DbIndex,
     key: Arc<[u8]>,
-    /// Tells it from others that watch the same key.
+    /// Distinguishes watches on the same key.
     number: u64,
     dirty: AtomicBool,
-    /// What lies there came by a swap when its time was over already: to the watcher there is
-    /// nothing, and its removal, the next change of the key, is none.
+    /// The key was already expired when it was swapped in. The watcher sees it as absent, so its
+    /// removal (the next change) does not dirty the watch.
     stale: AtomicBool,
 }
 
@@ -34,21 +34,21 @@ impl Watched {
     }
 }
 
-/// What becomes of a watched key when its whole database is exchanged.
+/// The effect on a watched key when its database is flushed, swapped or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exchange {
     /// It was absent and is absent.
     Absent,
-    /// It was absent, and is now a key whose time is over.
+    /// It was absent and is now present but expired.
     Stale,
-    /// It was there, or is there now.
+    /// It existed before or exists now.
     Changed,
 }
 
-/// Where a watch stands among those of its slot: beside the others of its key.
+/// Map key of a watch. Watches on the same key sort together.
 type WatchPlace = (DbIndex, Arc<[u8]>, u64);
 
-/// Who is interested in the keys of one slot.
+/// The watches and waiters of one slot.
 #[derive(Default)]
 pub(crate) struct Interests {
     watched: BTreeMap<WatchPlace, Arc<Watched>>,
@@ -59,13 +59,13 @@ type Shard = BTreeMap<Slot, Interests>;
 
 /// All watches and waits of a keyspace.
 pub(crate) struct Watches {
-    /// How many there are: usually none, and then writers look no further.
+    /// Number of watches, waits and subscriptions. Usually zero, which is the writers' fast path.
     count: AtomicUsize,
-    /// How many keys are ready.
+    /// Number of ready keys.
     ready: AtomicUsize,
-    /// Numbers waits, and the moments in which keys become ready.
+    /// Sequence counter for watches, waits and ready keys.
     numbers: AtomicU64,
-    /// Slots with keys that somebody is interested in. Changed under the slot's shard only.
+    /// Bitmap of the slots with watches or waiters. Changed only under the slot's shard lock.
     slots: [AtomicU64; SLOT_WORDS],
     shards: Box<[Mutex<Shard>]>,
     pub(crate) ears: Ears,
@@ -87,7 +87,7 @@ impl Watches {
         &self.shards[slot.index() % SHARDS]
     }
 
-    /// Changes what belongs to a slot; the change says how many interests are more, or fewer.
+    /// Modifies a slot's interests. `change` returns the change in their count.
     pub(crate) fn change(&self, slot: Slot, change: impl FnOnce(&mut Interests) -> isize) {
         let mut shard = self.shard(slot).lock();
         let interests = shard.entry(slot).or_default();
@@ -103,12 +103,12 @@ impl Watches {
         self.count.fetch_add(more.cast_unsigned(), Ordering::Relaxed);
     }
 
-    /// Looks at what belongs to a slot, if anything does.
+    /// Calls `inspect` on the slot's interests, if it has any.
     pub(crate) fn look<R>(&self, slot: Slot, look: impl FnOnce(&Interests) -> R) -> Option<R> {
         self.shard(slot).lock().get(&slot).map(look)
     }
 
-    /// The slots of which this holds.
+    /// The slots whose interests satisfy `predicate`.
     pub(crate) fn slots_where(&self, holds: impl Fn(&Interests) -> bool) -> Vec<Slot> {
         let shards = self.shards.iter().map(|shard| shard.lock());
         shards
@@ -119,14 +119,14 @@ impl Watches {
             .collect()
     }
 
-    /// Looks at all there are, some at a time.
+    /// Visits all interests, one shard at a time.
     pub(crate) fn look_at_all(&self, mut look: impl FnMut(&Interests)) {
         for shard in &self.shards {
             shard.lock().values().for_each(&mut look);
         }
     }
 
-    /// A number above all that were given before.
+    /// Returns the next sequence number.
     pub(crate) fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -142,7 +142,7 @@ impl Watches {
         }
     }
 
-    /// The key is ready, if somebody waits for it. The caller holds the slot.
+    /// Marks the key ready if it has waiters. The caller holds the slot.
     pub(crate) fn mark_ready(&self, slot: Slot, db: DbIndex, key: &[u8], at: u64) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
@@ -167,8 +167,8 @@ impl Watches {
         Watch { watches: Arc::clone(self), slot: key.slot, watched }
     }
 
-    /// Whether somebody is interested in a key of the slot. Exact for who holds the slot as far as
-    /// interests that began before are concerned.
+    /// Whether the slot has watches or waiters. The slot's holder is guaranteed to see all that
+    /// were registered earlier.
     #[inline]
     pub(crate) fn any_in(&self, slot: Slot) -> bool {
         if self.count.load(Ordering::Relaxed) == 0 {
@@ -178,12 +178,12 @@ impl Watches {
         self.slots[word].load(Ordering::Relaxed) & bit != 0
     }
 
-    /// How many reasons there are to look closer at a change.
+    /// The interest count. While it is nonzero, writes take the slow path.
     pub(crate) fn interests(&self) -> &AtomicUsize {
         &self.count
     }
 
-    /// The key changed, by the operation of this actor. The caller holds its slot.
+    /// Signals that `actor` changed the key. The caller holds its slot.
     #[inline]
     pub(crate) fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
         if self.count.load(Ordering::Relaxed) != 0 {
@@ -219,8 +219,8 @@ impl Watches {
         }
     }
 
-    /// The slot's tables are exchanged: `judge` tells what becomes of a key of a database, given
-    /// whether what lies there counts as nothing. The caller holds the slot.
+    /// Updates watches and waiters when the slot's tables are exchanged. `classify` returns the
+    /// effect on a key, given its database and whether it was stale. The caller holds the slot.
     #[cold]
     pub(crate) fn exchanged(
         &self,
@@ -269,8 +269,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Whether the key changed since the watch began (or its database was flushed or swapped).
-    /// Definite while its slot is held.
+    /// Whether the key changed since the watch began, including by flush or swap. Reliable while
+    /// its slot is held.
     pub fn is_dirty(&self) -> bool {
         self.watched.dirty.load(Ordering::Acquire)
     }

@@ -1,4 +1,4 @@
-//! What happens to the whole keyspace at one instant: flush and swap.
+//! Atomic operations on whole databases: flush, swap and replace.
 #![allow(unsafe_code)]
 
 use slotward_timeseries::LabelIndex;
@@ -12,15 +12,15 @@ use crate::slots::Ends;
 use crate::table::Table;
 use crate::watch::Exchange;
 
-/// Tables that were taken out of the keyspace. Dropping it frees what they hold, which takes as
-/// long as there is data: drop it on a thread that has time.
+/// Tables removed from the keyspace. Dropping them takes time proportional to the data, so do it on
+/// a background thread.
 #[derive(Debug, Default)]
 #[must_use = "dropping it frees the data, which takes time"]
 pub struct Detached {
     tables: Vec<(Slot, Table<Entry>)>,
-    /// When their keys end.
+    /// The tables' expiry indexes.
     ends: Vec<Ends>,
-    /// The labels of their series.
+    /// The label indexes of their time series.
     labels: Vec<LabelIndex>,
 }
 
@@ -38,8 +38,8 @@ impl Detached {
 }
 
 impl Keyspace {
-    /// Empties databases and marks the watches of the keys they had. The caller holds the worker
-    /// barrier. Running snapshots keep what they have not got yet.
+    /// Flushes databases and dirties the watches on their keys. The caller holds the worker
+    /// barrier. Running snapshots retain their undelivered data.
     pub fn flush(&self, dbs: DbSet) -> Detached {
         self.flush_holding(dbs, &Locked::new())
     }
@@ -75,7 +75,7 @@ impl Keyspace {
         range.map(DbIndex)
     }
 
-    /// Puts a table in the place of another.
+    /// Replaces a table and its expiry index, and returns the old ones.
     fn exchange(
         &self,
         db: DbIndex,
@@ -104,21 +104,20 @@ impl Keyspace {
         (old, old_ends)
     }
 
-    /// An empty keyspace to load into what shall [`Keyspace::replace`] this one's contents.
+    /// Creates an empty, compatible keyspace to load data into for [`Keyspace::replace`].
     pub fn new_alike(&self) -> Keyspace {
         Keyspace::new(self.databases(), self.slots.seed())
     }
 
-    /// Takes over all that was loaded into another keyspace, which is empty afterwards, and gives
-    /// back what was here. The caller holds the worker barrier. Marks the watches of all keys that
-    /// were here or are now. Running snapshots keep what they have not got yet.
+    /// Moves all data from `loaded` into this keyspace and returns the old data. The caller holds
+    /// the worker barrier. Dirties the watches on all old and new keys. Running snapshots retain
+    /// their undelivered data.
     ///
     /// # Panics
-    /// When the other keyspace was not made by [`Keyspace::new_alike`], or snapshots were taken of
-    /// it.
+    /// If `loaded` was not created by [`Keyspace::new_staging`] or has had snapshots.
     pub fn replace(&self, loaded: &Keyspace) -> Detached {
-        assert_eq!(self.slots.seed(), loaded.slots.seed(), "keyspaces that hash differently");
-        assert_eq!(self.databases(), loaded.databases(), "keyspaces of different size");
+        assert_eq!(self.slots.seed(), loaded.slots.seed(), "hash seed mismatch");
+        assert_eq!(self.databases(), loaded.databases(), "database count mismatch");
         // Its stamps would mean nothing here.
         assert!(loaded.snapshots.is_untouched(), "a loaded keyspace that has had snapshots");
         self.watches.ears.all_changed(Upheaval::Replaced);
@@ -149,8 +148,8 @@ impl Keyspace {
         detached
     }
 
-    /// Exchanges the contents of two databases and marks the watches of the keys in either that
-    /// were there or are now; a key whose time is over `now` is not. The caller holds the worker
+    /// Swaps two databases and dirties the watches on keys that existed before or exist afterwards.
+    /// A swapped-in key that has expired by `now` counts as absent. The caller holds the worker
     /// barrier.
     pub fn swap_dbs(&self, a: DbIndex, b: DbIndex, now: UnixMillis) {
         self.swap_dbs_holding(a, b, now, &Locked::new());

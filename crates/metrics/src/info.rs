@@ -1,13 +1,13 @@
-//! The text of `INFO`, taken apart.
+//! Parser for `INFO` output.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The section of `INFO` that holds what metrics need and no other section tells. Servers that have no such section
-/// leave it out.
+/// The `INFO` section for metric inputs that no other section reports. Servers without this section
+/// omit it.
 pub const SECTION: &str = "metrics";
 
-/// The fields of an `INFO`.
+/// The fields of an `INFO` reply.
 #[derive(Debug)]
 pub(crate) struct Info<'t> {
     fields: BTreeMap<&'t str, &'t str>,
@@ -23,7 +23,7 @@ impl<'t> Info<'t> {
         self.fields.get(name).copied()
     }
 
-    /// The same as text, empty if the server does not have it.
+    /// A field as text, or an empty string if it is missing.
     pub(crate) fn text(&self, name: &str) -> &'t str {
         self.get(name).unwrap_or_default()
     }
@@ -33,7 +33,7 @@ impl<'t> Info<'t> {
         number(self.get(name)?)
     }
 
-    /// The fields whose names begin so, without that.
+    /// Iterates over the fields whose names start with `prefix`, with the prefix stripped.
     pub(crate) fn beginning<'a>(
         &'a self,
         prefix: &'a str,
@@ -43,7 +43,7 @@ impl<'t> Info<'t> {
     }
 }
 
-/// A value as a number. Words that say how something went are numbers, too.
+/// Parses a value as a number. The status `ok` maps to 1, `err` and `fail` to 0.
 pub(crate) fn number(value: &str) -> Option<f64> {
     match value {
         "ok" => Some(1.0),

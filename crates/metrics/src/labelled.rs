@@ -1,4 +1,4 @@
-//! Metrics of a server with labels, and those that no single field tells.
+//! Server metrics that have labels or do not map to a single `INFO` field.
 
 use crate::text::{Kind, Metric};
 
@@ -42,74 +42,74 @@ pub(crate) const INSTANCE: &[&str] = &[
     "availability_zone",
 ];
 
-/// Makes a constant of each row, and the list of all.
+/// Defines a constant for each row, and the list of all rows.
 macro_rules! metrics {
     ($( $name:ident = $metric:expr; )*) => {
         $( pub(crate) const $name: Metric = $metric; )*
-        /// All of them.
+        /// All metrics of this module.
         pub(crate) static ALL: &[Metric] = &[$( $name, )*];
     };
 }
 
 metrics! {
-    UP = gauge("redis_up", &[], "Whether the server answers.");
+    UP = gauge("redis_up", &[], "Whether the server responds.");
     SCRAPE_ERROR = gauge(
-        "redis_exporter_last_scrape_error", &["err"], "Whether this failed, and why.");
-    START = gauge("redis_start_time_seconds", &[], "When the process started.");
-    INSTANCE_INFO = gauge("redis_instance_info", INSTANCE, "What the server is: always 1.");
+        "redis_exporter_last_scrape_error", &["err"], "Whether the last scrape failed, and why.");
+    START = gauge("redis_start_time_seconds", &[], "Process start time.");
+    INSTANCE_INFO = gauge("redis_instance_info", INSTANCE, "Server information in labels; always 1.");
     SLAVE_INFO = gauge(
         "redis_slave_info", &["master_host", "master_port", "read_only"],
-        "What a replica follows: always 1.");
+        "The replica's master in labels; always 1.");
     DB_KEYS = gauge("redis_db_keys", &["db"], "Keys in a database.");
-    DB_KEYS_EXPIRING = gauge("redis_db_keys_expiring", &["db"], "Keys that end.");
+    DB_KEYS_EXPIRING = gauge("redis_db_keys_expiring", &["db"], "Keys with a TTL.");
     DB_AVG_TTL = gauge(
-        "redis_db_avg_ttl_seconds", &["db"], "What a key that ends has left, on the average.");
+        "redis_db_avg_ttl_seconds", &["db"], "Average remaining TTL of keys that have one.");
     DB_KEYS_WITH_ENDING_FIELDS = gauge(
-        "redis_db_keys_with_expiring_items", &["db"], "Hashes with fields that end.");
-    COMMANDS = counter("redis_commands_total", &["cmd"], "Calls of a command.");
+        "redis_db_keys_with_expiring_items", &["db"], "Hashes with field TTLs.");
+    COMMANDS = counter("redis_commands_total", &["cmd"], "Calls per command.");
     COMMANDS_DURATION = counter(
-        "redis_commands_duration_seconds_total", &["cmd"], "Seconds that they took.");
+        "redis_commands_duration_seconds_total", &["cmd"], "Total execution time per command.");
     COMMANDS_REJECTED = counter(
-        "redis_commands_rejected_calls_total", &["cmd"], "Calls refused before they ran.");
+        "redis_commands_rejected_calls_total", &["cmd"], "Calls rejected before execution.");
     COMMANDS_FAILED = counter(
-        "redis_commands_failed_calls_total", &["cmd"], "Calls that ended in an error.");
+        "redis_commands_failed_calls_total", &["cmd"], "Calls that returned an error.");
     COMMANDS_LATENCIES = metric(
         "redis_commands_latencies_usec", Kind::Histogram, &["cmd"],
-        "Microseconds that calls of a command took.");
+        "Command latency in microseconds.");
     LATENCY_PERCENTILES = metric(
         "redis_latency_percentiles_usec", Kind::Summary, &["cmd"],
-        "Microseconds within which 50, 99 and 99.9 percent of the calls were done, since the start.");
+        "Command latency in microseconds (p50, p99 and p99.9) since startup.");
     LATENCY_SPIKE_LAST = gauge(
-        "redis_latency_spike_last", &["event_name"], "When something last took long.");
+        "redis_latency_spike_last", &["event_name"], "Unix time of the last latency spike.");
     LATENCY_SPIKE_DURATION = gauge(
-        "redis_latency_spike_duration_seconds", &["event_name"], "How long that took.");
-    ERRORS = counter("redis_errors_total", &["err"], "Errors replied, by their first word.");
-    MASTER_LINK_UP = gauge("redis_master_link_up", MASTER, "Whether a replica hears its master.");
+        "redis_latency_spike_duration_seconds", &["event_name"], "Duration of the last latency spike.");
+    ERRORS = counter("redis_errors_total", &["err"], "Error replies by error code.");
+    MASTER_LINK_UP = gauge("redis_master_link_up", MASTER, "Whether the link to the master is up.");
     MASTER_LAST_IO = gauge(
         "redis_master_last_io_seconds_ago", MASTER,
-        "Seconds since it last did; -1 while the link is down.");
+        "Seconds since data was last received from the master; -1 while the link is down.");
     MASTER_SYNC = gauge(
-        "redis_master_sync_in_progress", MASTER, "Whether a replica is getting all data.");
+        "redis_master_sync_in_progress", MASTER, "Whether a full sync from the master is in progress.");
     SLAVE_OFFSET = gauge(
-        "redis_slave_repl_offset", MASTER, "Up to where a replica has the replication log.");
+        "redis_slave_repl_offset", MASTER, "Replication offset of this replica.");
     CONNECTED_SLAVE_OFFSET = gauge(
         "redis_connected_slave_offset_bytes", SLAVE,
-        "Up to where a replica of this master has the log.");
+        "Replication offset of a connected replica.");
     CONNECTED_SLAVE_LAG = gauge(
-        "redis_connected_slave_lag_seconds", SLAVE, "Seconds since that replica last said so.");
+        "redis_connected_slave_lag_seconds", SLAVE, "Seconds since a replica's last acknowledgement.");
     OUTPUT_LIMIT = gauge(
         "redis_config_client_output_buffer_limit_bytes", LIMIT,
-        "Setting client-output-buffer-limit.");
+        "The client-output-buffer-limit setting.");
     OUTPUT_LIMIT_SECONDS = gauge(
         "redis_config_client_output_buffer_limit_overcome_seconds", LIMIT,
-        "Seconds for which a client may be beyond its soft limit.");
-    BUILD_INFO = gauge("slotward_build_info", &["version"], "Slotward's version: always 1.");
+        "Seconds for which a client may exceed its soft output buffer limit.");
+    BUILD_INFO = gauge("slotward_build_info", &["version"], "Slotward's version as a label; always 1.");
     REPLICA_LAG = gauge(
         "slotward_replica_lag_bytes", &["replica"],
-        "What a replica of this master has not confirmed yet.");
+        "Bytes that a replica has not yet acknowledged.");
     STALENESS = gauge(
-        "slotward_replica_staleness_seconds", &[], "How old the data of this replica may be.");
+        "slotward_replica_staleness_seconds", &[], "Upper bound on the staleness of this replica's data.");
     BACKUP = gauge(
         "slotward_backup_last_success_timestamp_seconds", &[],
-        "When the last backup that succeeded was finished.");
+        "Completion time of the last successful backup.");
 }

@@ -1,11 +1,11 @@
-//! What monitoring reads: the names of the metrics, and the text that holds them.
+//! Prometheus metrics: their definitions and the text exposition format.
 //!
-//! Makes the text of a node from the text of its `INFO`, under the names that `redis_exporter` has made common, so that
-//! dashboards and alerts for Redis work unchanged. What only Slotward has begins with `slotward_`. A server that is asked
-//! over the network and one that is this process are the same here. Sentinels fill an [`Exposition`] themselves. Knows no
-//! socket, no clock, no setting.
+//! A node's metrics are derived from its `INFO` output and use the names established by
+//! `redis_exporter`, so Redis dashboards and alerts work unchanged. Slotward-specific names start
+//! with `slotward_`. Remote and in-process servers are handled alike. Sentinels fill an
+//! [`Exposition`] directly. This crate uses no sockets, clock or settings.
 //!
-//! **Invariant:** the samples of a metric stand together, behind its one type and help.
+//! **Invariant:** a metric's samples are contiguous and follow its single `HELP` and `TYPE` header.
 
 mod fields;
 mod info;
@@ -18,7 +18,7 @@ pub use info::SECTION;
 pub use node::{node, unreachable};
 pub use text::{CONTENT_TYPE, Exposition, Kind, Metric};
 
-/// Every metric that has a row, by name: for the documentation.
+/// Returns all declared metrics, sorted by name. Used to generate the documentation.
 pub fn all() -> Vec<&'static Metric> {
     let fields = fields::FIELDS.iter().map(|field| &field.metric);
     let mut all: Vec<&Metric> = fields.chain(labelled::ALL).chain(sentinel::ALL).collect();

@@ -7,17 +7,19 @@ use crate::info::{Info, number};
 use crate::labelled as metrics;
 use crate::text::Exposition;
 
-/// The bounds of histograms, in microseconds: those of `LATENCY HISTOGRAM` up to a second. Every command has all of
-/// them, so that sums over commands and differences over time are histograms again.
+/// Histogram bucket bounds in microseconds: those of `LATENCY HISTOGRAM` up to one second. Every
+/// command exports all buckets, so histograms can be summed across commands and subtracted over
+/// time.
 const BOUNDS: &[u64] = &[
     1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 2113, 4227, 8454, 16_908, 33_816, 67_633, 135_266,
     270_532, 541_065, 1_082_130,
 ];
 
-/// Errors that are shown before they occur: a counter that begins with its first error has not grown by it.
+/// Errors exported as 0 before they occur: a counter that first appears with the value 1 shows no
+/// increase.
 const ERRORS_SHOWN: &[&str] = &["CLUSTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 
-/// What the metrics of a server say that cannot be asked.
+/// Renders the metrics of an unreachable server.
 pub fn unreachable(why: &str) -> String {
     let mut out = Exposition::default();
     out.add(&metrics::UP, &[], 0.0);
@@ -25,7 +27,7 @@ pub fn unreachable(why: &str) -> String {
     out.render()
 }
 
-/// The metrics of a server that replies this to `INFO everything metrics`, at this Unix time.
+/// Builds a server's metrics from its reply to `INFO everything metrics` at Unix time `now_s`.
 pub fn node(text: &str, now_s: f64) -> Exposition {
     let info = Info::new(text);
     let mut out = Exposition::default();
@@ -75,7 +77,7 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
         }
         let [host, port] = master;
         out.add(&metrics::SLAVE_INFO, &[host, port, info.text("slave_read_only")], 1.0);
-        // Before the first synchronisation there is nothing that could be old.
+        // Staleness is undefined before the first sync.
         if let Some(ms) = info.number("slotward_staleness_ms").filter(|ms| *ms >= 0.0) {
             out.add(&metrics::STALENESS, &[], ms / 1e3);
         }
@@ -152,7 +154,8 @@ fn commands(info: &Info<'_>, out: &mut Exposition) {
     }
 }
 
-/// `steps`: bounds in microseconds, and how many calls took no longer, where that number grows.
+/// `steps` holds bounds in microseconds with cumulative call counts, only for bounds where the
+/// count increases.
 fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
     let mut steps = steps
         .split(',')
@@ -179,7 +182,7 @@ fn errors(info: &Info<'_>, out: &mut Exposition) {
         let count = subfield(count, "count").and_then(number).unwrap_or(0.0);
         out.add(&metrics::ERRORS, &[error], count);
     }
-    // Sentinels do not count any.
+    // Sentinels do not count errors.
     if info.get("total_error_replies").is_none() {
         return;
     }
@@ -190,7 +193,8 @@ fn errors(info: &Info<'_>, out: &mut Exposition) {
     }
 }
 
-/// The limits of replies that wait: class, hard limit, soft limit and its seconds, over and over.
+/// Exports the client output buffer limits: repeated groups of class, hard limit, soft limit and
+/// soft seconds.
 fn settings(info: &Info<'_>, out: &mut Exposition) {
     let words: Vec<&str> = info.text("client_output_buffer_limit").split(' ').collect();
     for class in words.chunks_exact(4) {
@@ -207,9 +211,9 @@ fn settings(info: &Info<'_>, out: &mut Exposition) {
     }
 }
 
-/// Every number about the cluster is a metric under the name of its field.
+/// Exports every numeric cluster field as a metric named after the field.
 fn cluster(info: &Info<'_>, out: &mut Exposition) {
-    const HELP: &str = "A field of CLUSTER INFO, or of the section cluster of INFO.";
+    const HELP: &str = "A field of CLUSTER INFO, or of the cluster section of INFO.";
     for (name, value) in info.beginning("cluster_") {
         let field = format!("cluster_{name}");
         let has_row = FIELDS.iter().any(|row| row.name == field);
@@ -223,7 +227,7 @@ fn cluster(info: &Info<'_>, out: &mut Exposition) {
 mod tests {
     use super::*;
 
-    /// The lines of the metrics of this `INFO` that hold `part`, without help and type.
+    /// Returns the sample lines for this `INFO` that contain `part`.
     fn lines(info: &str, part: &str) -> Vec<String> {
         let text = node(info, 1000.5).render();
         let lines = text.lines().filter(|line| !line.starts_with('#') && line.contains(part));

@@ -1,4 +1,4 @@
-//! What a sentinel tells: the masters that it watches, and the shards of its log.
+//! Sentinel metrics: monitored masters, and the shards in the Raft log.
 
 use crate::text::{Exposition, Kind, Metric};
 
@@ -9,90 +9,90 @@ const fn gauge(name: &'static str, labels: &'static [&'static str], help: &'stat
 const MASTER: &[&str] = &["master_name", "master_address"];
 const SHARD: &[&str] = &["shard"];
 
-/// Makes a constant of each row, and the list of all.
+/// Defines a constant for each row, and the list of all rows.
 macro_rules! metrics {
     ($( $(#[$doc:meta])* $name:ident = $metric:expr; )*) => {
         $( $(#[$doc])* pub const $name: Metric = $metric; )*
-        /// All of them.
+        /// All metrics of this module.
         pub(crate) static ALL: &[Metric] = &[$( $name, )*];
     };
 }
 
 metrics! {
     /// Replicas of a master.
-    MASTER_SLAVES = gauge("redis_sentinel_master_slaves", MASTER, "Replicas of a watched master.");
-    /// Those that answer.
+    MASTER_SLAVES = gauge("redis_sentinel_master_slaves", MASTER, "Replicas of a monitored master.");
+    /// Reachable replicas.
     MASTER_OK_SLAVES = gauge(
-        "redis_sentinel_master_ok_slaves", MASTER, "Replicas of a watched master that answer.");
-    /// Sentinels that watch a master.
+        "redis_sentinel_master_ok_slaves", MASTER, "Reachable replicas of a monitored master.");
+    /// Sentinels monitoring a master.
     MASTER_SENTINELS = gauge(
-        "redis_sentinel_master_sentinels", MASTER, "Sentinels that watch a master.");
-    /// Those that answer.
+        "redis_sentinel_master_sentinels", MASTER, "Sentinels monitoring a master.");
+    /// Reachable sentinels.
     MASTER_OK_SENTINELS = gauge(
-        "redis_sentinel_master_ok_sentinels", MASTER, "Sentinels that watch a master and answer.");
-    /// Its epoch.
+        "redis_sentinel_master_ok_sentinels", MASTER, "Reachable sentinels monitoring a master.");
+    /// The master's configuration epoch.
     MASTER_EPOCH = gauge(
-        "redis_sentinel_master_config_epoch", MASTER, "A number that rises with every failover.");
-    /// Its silence.
+        "redis_sentinel_master_config_epoch", MASTER, "Configuration epoch; increases with every failover.");
+    /// Time since the master last responded.
     MASTER_SILENCE = gauge(
         "redis_sentinel_master_last_ok_ping_reply_seconds", MASTER,
-        "Seconds since a master was last heard.");
-    /// Its state.
+        "Seconds since a master last responded.");
+    /// The master's status.
     MASTER_STATUS = gauge(
         "redis_sentinel_master_status", &["master_name", "master_address", "master_status"],
-        "What this sentinel thinks of a master: always 1.");
-    /// The same under the name that some dashboards use.
+        "A master's status as seen by this sentinel; always 1.");
+    /// Alias of [`MASTER_STATUS`] that some dashboards use.
     MASTER_STATUS_TOO = gauge(
         "redis_master_status", &["master_name", "master_address", "master_status"],
-        "The same, under another name.");
+        "Alias of redis_sentinel_master_status.");
     /// Whether a failover is possible.
     MASTER_QUORUM = gauge(
         "redis_sentinel_master_ckquorum_status", &["master_name", "message"],
-        "Whether enough sentinels answer for a failover.");
-    /// How many have to agree.
+        "Whether enough sentinels are reachable for a failover.");
+    /// The configured quorum.
     SETTING_QUORUM = gauge(
         "redis_sentinel_master_setting_ckquorum", MASTER,
         "Sentinels that have to agree that a master is down.");
-    /// How long a failover may take.
+    /// The failover timeout.
     SETTING_TIMEOUT = gauge(
         "redis_sentinel_master_setting_failover_timeout", MASTER,
-        "Milliseconds after which a failover is tried again.");
-    /// How many replicas follow at once.
+        "Milliseconds after which a failover is retried.");
+    /// The `parallel-syncs` setting.
     SETTING_SYNCS = gauge(
         "redis_sentinel_master_setting_parallel_syncs", MASTER,
-        "Replicas that follow a new master at a time.");
-    /// After how long a silence it is down.
+        "Replicas that sync with a new master in parallel.");
+    /// The `down-after-milliseconds` setting.
     SETTING_DOWN_AFTER = gauge(
         "redis_sentinel_master_setting_down_after_milliseconds", MASTER,
-        "Milliseconds of silence after which a master counts as down.");
+        "Milliseconds without a reply before a master is considered down.");
     /// Whether clients are served.
     SHARD_SERVING = gauge(
         "slotward_shard_serving", SHARD, "Whether the shard has a master that accepts writes.");
     /// All replicas.
     SHARD_REPLICAS = gauge(
-        "slotward_shard_replicas", SHARD, "Replicas of the shard, whether they answer or not.");
-    /// Whether it survives the loss of its master.
+        "slotward_shard_replicas", SHARD, "Replicas of the shard, reachable or not.");
+    /// Replicas that can take over if the master fails.
     SHARD_PROMOTABLE = gauge(
         "slotward_shard_promotable_replicas", SHARD,
-        "Replicas that answer and may take the master's place.");
-    /// How often its master changed.
+        "Reachable replicas that are eligible for promotion.");
+    /// The shard's epoch.
     SHARD_EPOCH = gauge(
-        "slotward_shard_epoch", SHARD, "A number that rises when the shard's master changes.");
-    /// What it serves.
-    SHARD_SLOTS = gauge("slotward_shard_slots", SHARD, "Slots of the shard.");
-    /// What failovers cost.
+        "slotward_shard_epoch", SHARD, "Shard epoch; increases when the shard's master changes.");
+    /// Number of slots owned.
+    SHARD_SLOTS = gauge("slotward_shard_slots", SHARD, "Slots owned by the shard.");
+    /// Data lost in failovers.
     LOST_BYTES = Metric {
         name: "slotward_failover_lost_bytes_total",
         kind: Kind::Counter,
         labels: SHARD,
-        help: "Bytes of the replication log that failovers lost since this sentinel started.",
+        help: "Bytes of the replication log lost in failovers since this sentinel started.",
     };
-    /// Whether the group can decide.
+    /// Whether the Raft group can commit.
     HAS_LEADER = gauge(
-        "slotward_sentinel_has_leader", &[], "Whether the sentinels have a leader that a majority hears.");
-    /// Whether a node is heard.
+        "slotward_sentinel_has_leader", &[], "Whether the sentinels have a leader in contact with a majority.");
+    /// Whether a node is online.
     NODE_ONLINE = gauge(
-        "slotward_node_online", &["node", "shard"], "Whether this sentinel hears a node.");
+        "slotward_node_online", &["node", "shard"], "Whether this sentinel sees a node as online.");
 }
 
 /// A master as `SENTINEL MASTER` describes it.
@@ -100,11 +100,11 @@ metrics! {
 pub struct Master<'a> {
     /// Names and values.
     pub fields: &'a [(String, String)],
-    /// How many of its replicas answer.
+    /// Number of reachable replicas.
     pub ok_replicas: usize,
-    /// How many other sentinels answer.
+    /// Number of other reachable sentinels.
     pub ok_sentinels: usize,
-    /// What `SENTINEL CKQUORUM` says, good or bad.
+    /// The reply to `SENTINEL CKQUORUM`, success or error.
     pub quorum: Result<&'a str, &'a str>,
 }
 
@@ -114,7 +114,7 @@ impl Master<'_> {
         found.map_or("", |(_, value)| value)
     }
 
-    /// Adds its metrics.
+    /// Adds this master's metrics to `out`.
     pub fn add_to(&self, out: &mut Exposition) {
         let name = self.text("name");
         let address = format!("{}:{}", self.text("ip"), self.text("port"));
@@ -131,7 +131,7 @@ impl Master<'_> {
                 out.add(metric, &[name, &address], value / divisor);
             }
         }
-        // This sentinel is one more than the others.
+        // Add one for this sentinel.
         if let Ok(others) = self.text("num-other-sentinels").parse::<f64>() {
             out.add(&MASTER_SENTINELS, &[name, &address], others + 1.0);
         }

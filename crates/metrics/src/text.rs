@@ -1,28 +1,28 @@
-//! The text format of Prometheus, version 0.0.4. There is no newer one for us: OpenMetrics wants `_total` behind every
-//! counter, and the common names do not have it.
+//! The Prometheus text format, version 0.0.4. OpenMetrics is not an option: it requires a `_total`
+//! suffix on every counter, which the established names lack.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What the answer has to be called. Prometheus 3 refuses a scrape without exactly this.
+/// The response's `Content-Type`. Prometheus 3 rejects the scrape without it.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What the numbers of a metric mean.
+/// The Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Goes up and down.
     Gauge,
-    /// Only grows, until the process begins anew.
+    /// Increases monotonically until the process restarts.
     Counter,
-    /// How many were no larger than each of some bounds.
+    /// Cumulative counts per bucket.
     Histogram,
-    /// Within which bound some shares of all were.
+    /// Quantiles.
     Summary,
 }
 
 impl Kind {
-    /// Its word in the text.
+    /// The name used in the `TYPE` line.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Gauge => "gauge",
@@ -36,13 +36,13 @@ impl Kind {
 /// A metric. Its samples differ in the values of its labels.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
-    /// Its whole name.
+    /// The full metric name.
     pub name: &'static str,
-    /// What its numbers mean.
+    /// The metric type.
     pub kind: Kind,
-    /// The names of its labels.
+    /// The label names.
     pub labels: &'static [&'static str],
-    /// One line about it.
+    /// One line of help text.
     pub help: &'static str,
 }
 
@@ -67,23 +67,28 @@ impl Exposition {
         &mut family.samples
     }
 
-    /// Adds a sample. The values stand in the order of the metric's labels.
+    /// Adds a sample. `values` must be in the order of the metric's labels.
     pub fn add(&mut self, metric: &Metric, values: &[&str], value: f64) {
-        assert_eq!(metric.labels.len(), values.len(), "{} has other labels", metric.name);
+        assert_eq!(
+            metric.labels.len(),
+            values.len(),
+            "{} has a different number of labels",
+            metric.name
+        );
         let samples = self.family(metric);
         samples.push_str(metric.name);
         write_labels(samples, metric.labels.iter().copied().zip(values.iter().copied()));
         write_value(samples, value);
     }
 
-    /// Adds a gauge without labels that has no row, because the server chooses its name.
+    /// Adds an unlabelled gauge that has no row because its name comes from the server.
     pub(crate) fn add_unlisted(&mut self, name: String, help: &'static str, value: f64) {
         let mut samples = name.clone();
         write_value(&mut samples, value);
         self.0.insert(Cow::Owned(name), Family { kind: Kind::Gauge, help, samples });
     }
 
-    /// Adds a histogram or a summary: bounds with their values, then the sum and the number of all.
+    /// Adds a histogram or summary: its buckets or quantiles, then the sum and count.
     pub(crate) fn add_distribution(
         &mut self,
         metric: &Metric,
@@ -109,7 +114,7 @@ impl Exposition {
         }
     }
 
-    /// The text, by name.
+    /// Renders all metrics, sorted by name.
     pub fn render(&self) -> String {
         let bytes = self.0.iter().map(|(name, family)| 2 * name.len() + family.samples.len() + 96);
         let mut out = String::with_capacity(bytes.sum());

@@ -1,19 +1,19 @@
-//! docs/metrics.md is made from the table of metrics; `UPDATE=1` writes it again.
+//! docs/reference/metrics.md is generated from the metrics table; `UPDATE=1` regenerates it.
 
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
 const INTRODUCTION: &str = "\
-<!-- Made from the tables in crates/metrics/src by `cargo xtask docs`. Do not edit. -->
+<!-- Generated from the tables in crates/metrics/src by `cargo xtask docs`. Do not edit. -->
 
 # Metrics
 
-What `/metrics` of nodes and sentinels tells ([monitoring.md](monitoring.md)). Names that begin with `redis_` are those
-of `redis_exporter`. Besides these, every number of `CLUSTER INFO` is a gauge under its own name, such as
+Metrics of nodes and sentinels at `/metrics` ([monitoring.md](monitoring.md)). Names that begin with `redis_` are those
+of `redis_exporter`. Besides these, every numeric field of `CLUSTER INFO` is a gauge under its own name, such as
 `redis_cluster_slots_fail`.
 
-| Metric | Type | Labels | What it tells |
+| Metric | Type | Labels | Description |
 |---|---|---|---|
 ";
 
@@ -25,10 +25,10 @@ fn the_page_is_fresh() {
         let (kind, labels) = (metric.kind.word(), labels.join(" "));
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, &page).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == page, "docs/metrics.md is not fresh: run `cargo xtask docs`");
+    assert!(written == page, "docs/reference/metrics.md is not fresh: run `cargo xtask docs`");
 }

@@ -1,31 +1,31 @@
-//! What a disk does for the formats of this crate.
+//! The file system abstraction used by this crate.
 
 use std::io::{self, Read, Seek, Write};
 
-/// A folder of files. Names are plain: no folders below it.
+/// A flat directory of files, without subdirectories.
 pub trait Disk: Send + Sync {
-    /// A new file; one that had the name is emptied.
+    /// Creates a file, truncating any existing one.
     ///
     /// # Errors
-    /// As the system reports them; so for all methods.
+    /// Any I/O error.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileSink>>;
 
-    /// An existing file, to be written on at its end.
+    /// Opens an existing file for appending.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if there is none.
     fn append(&self, name: &str) -> io::Result<Box<dyn FileSink>>;
 
-    /// An existing file, to be read.
+    /// Opens an existing file for reading.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if there is none.
     fn open(&self, name: &str) -> io::Result<Box<dyn FileSource>>;
 
-    /// Gives a file another name, in place of the file that had it.
+    /// Renames a file, replacing the destination.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
@@ -37,44 +37,44 @@ pub trait Disk: Send + Sync {
     /// The names of all files, sorted.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn names(&self) -> io::Result<Vec<String>>;
 
     /// Makes creations, renames and removals durable.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn sync_names(&self) -> io::Result<()>;
 }
 
-/// A file that is written at its end. `write` may take less than it is given.
+/// A file open for appending. Writes may be short.
 pub trait FileSink: Write + Send {
-    /// Makes what was written durable. After an error nobody knows what is on disk, and a second call
-    /// that succeeds says nothing about it: the file is not to be relied on any more.
+    /// Fsyncs the file. After an error its on-disk state is unknown, even if a retry succeeds, so
+    /// it must no longer be trusted.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// Cuts the file to this length and goes on there.
+    /// Truncates the file to this length. Writing continues from there.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn cut(&mut self, bytes: u64) -> io::Result<()>;
 }
 
-/// A file that is read.
+/// A file open for reading.
 pub trait FileSource: Read + Seek + Send {
-    /// How long it is.
+    /// The file size in bytes.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether there is nothing in it.
+    /// Whether the file is empty.
     ///
     /// # Errors
-    /// As the system reports them.
+    /// Any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|len| len == 0)
     }

@@ -1,10 +1,11 @@
-//! Files that survive crashes: in which order they are written, made durable and named.
+//! Crash-safe files: the ordering of writes, fsyncs and renames.
 //!
-//! Knows no path, thread or clock. Works on a [`Disk`], which is a folder: a real one in the server, a
-//! [`MemoryDisk`] in tests, which forgets what was not synced, tears writes and fails on request.
+//! Uses no paths, threads or clocks. All I/O goes through a [`Disk`]: a real directory in the
+//! server, or a [`MemoryDisk`] in tests, which drops unsynced data, tears writes and injects
+//! faults.
 //!
-//! **Invariants:** a file that others rely on is replaced when its successor is on disk, not before;
-//! what a failed `fsync` was about is never taken for durable.
+//! **Invariants:** a file is replaced only once its replacement is durable; data covered by a
+//! failed `fsync` is never considered durable.
 
 pub mod aof;
 mod disk;

@@ -1,4 +1,4 @@
-//! A disk in memory that does what disks do on bad days.
+//! An in-memory disk with fault injection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{Disk, FileSink, FileSource};
 
-/// What goes wrong with a call.
+/// A fault injected into one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It fails. A sync that fails loses what it was about, while reading still shows it: as the page
-    /// cache of Linux, it takes the failed pages for clean.
+    /// The call fails. A failed fsync loses its data although reads still return it, like the Linux
+    /// page cache, which marks the failed pages clean.
     Error(io::ErrorKind),
-    /// A write takes only some of its bytes. Other calls do not notice.
+    /// A short write. Other calls are unaffected.
     Short,
     /// The machine stops: this call and all later ones fail and change nothing, until
     /// [`MemoryDisk::crash`].
     Halt,
 }
 
-/// A folder in memory. Clones are the same folder.
+/// An in-memory directory. Clones share its state.
 ///
-/// What was not synced may be lost by [`MemoryDisk::crash`]: the end of a file, torn anywhere; names, in
-/// the order of their changes.
+/// [`MemoryDisk::crash`] may lose unsynced state: a file's tail, torn at any point, and a suffix of
+/// the directory changes.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
@@ -30,10 +30,10 @@ pub struct MemoryDisk {
 
 #[derive(Default)]
 struct State {
-    /// All files that ever were; names point to them.
+    /// Every file ever created; `names` indexes into this.
     files: Vec<Content>,
     names: BTreeMap<String, usize>,
-    /// The names as they are on disk, and the changes that are not.
+    /// The durable directory entries; `unsynced` has the later changes.
     durable_names: BTreeMap<String, usize>,
     unsynced: Vec<NameChange>,
     calls: usize,
@@ -44,9 +44,9 @@ struct State {
 #[derive(Default)]
 struct Content {
     bytes: Vec<u8>,
-    /// What is on disk for certain.
+    /// The fsynced contents.
     durable: Vec<u8>,
-    /// Whether a sync failed: what it was about stays lost, whatever later ones say.
+    /// Whether an fsync failed. Its data stays lost even if later ones succeed.
     lost: bool,
 }
 
@@ -58,7 +58,7 @@ enum NameChange {
 }
 
 impl State {
-    /// Counts a call and says what goes wrong with it.
+    /// Counts a call and applies its fault. Returns `true` for a short write.
     fn call(&mut self) -> io::Result<bool> {
         if self.halted {
             return Err(io::Error::other("the machine has stopped"));
@@ -100,26 +100,26 @@ impl NameChange {
 }
 
 impl MemoryDisk {
-    /// An empty folder.
+    /// Creates an empty directory.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("lock is not poisoned")
     }
 
-    /// Has the call with this number go wrong. [`MemoryDisk::calls`] numbers the next one.
+    /// Injects a fault into the call with this index. [`MemoryDisk::calls`] is the next index.
     pub fn fail(&self, call: usize, fault: Fault) {
         self.state().faults.insert(call, fault);
     }
 
-    /// How many calls there were: creations, writes, syncs, cuts, renames, removals.
+    /// Number of calls so far: creates, writes, fsyncs, truncates, renames and removes.
     pub fn calls(&self) -> usize {
         self.state().calls
     }
 
-    /// Puts a file there, durably, without a call.
+    /// Stores a file durably, without counting a call.
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut state = self.state();
         let file = state.files.len();
@@ -128,14 +128,14 @@ impl MemoryDisk {
         state.durable_names.insert(name.to_owned(), file);
     }
 
-    /// What a file holds, without a call.
+    /// Returns a file's contents, without counting a call.
     pub fn get(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
         state.names.get(name).map(|file| state.files[*file].bytes.clone())
     }
 
-    /// The machine goes down and comes back: what was not synced is there in part, as the seed wants
-    /// it. Faults are over.
+    /// Simulates a crash and reboot. The seed decides how much unsynced state survives. Clears all
+    /// faults.
     pub fn crash(&self, seed: u64) {
         let mut state = self.state();
         let mut random = seed;
@@ -155,7 +155,7 @@ impl MemoryDisk {
             let grown = file.bytes.starts_with(&file.durable) && !file.lost;
             if grown {
                 let len = file.durable.len() + below(file.bytes.len() - file.durable.len() + 1);
-                // A length that arrived before its bytes reads as zeros.
+                // If the length was persisted before the data, the gap reads as zeros.
                 let written = file.durable.len() + below(len - file.durable.len() + 1);
                 file.durable = file.bytes[..written].to_vec();
                 file.durable.resize(len, 0);

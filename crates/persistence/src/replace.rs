@@ -1,12 +1,12 @@
-//! Replacing a file as a whole.
+//! Atomic file replacement.
 
 use std::io::{self, Write};
 use std::sync::Arc;
 
 use crate::disk::{Disk, FileSink};
 
-/// A file under way to the place of another. Until [`Replacement::commit`] has returned, a crash or an
-/// error leaves the old one; dropped before that, it is removed.
+/// A temporary file that will replace another. A crash or error before [`Replacement::commit`]
+/// leaves the old file. Dropping it uncommitted removes it.
 pub struct Replacement {
     disk: Arc<dyn Disk>,
     sink: Option<Box<dyn FileSink>>,
@@ -17,28 +17,28 @@ impl Replacement {
     /// Begins a file under a temporary name.
     ///
     /// # Errors
-    /// When the disk does not create it.
+    /// If the file cannot be created.
     pub fn begin(disk: Arc<dyn Disk>, temporary: &str) -> io::Result<Replacement> {
         let sink = disk.create(temporary)?;
         Ok(Replacement { disk, sink: Some(sink), temporary: temporary.to_owned() })
     }
 
-    /// Makes what was written so far durable: done now and then, the last sync is short.
+    /// Fsyncs the data written so far. Periodic calls keep the final fsync short.
     ///
     /// # Errors
-    /// When the disk fails; the replacement is to be dropped then.
+    /// On an I/O error. The replacement must then be dropped.
     pub fn sync(&mut self) -> io::Result<()> {
         self.sink.as_mut().expect("it was not committed").sync()
     }
 
-    /// Makes the file durable, then puts it in the place of `name`, durably as well.
+    /// Fsyncs the file, renames it to `name`, and fsyncs the directory.
     ///
     /// # Errors
-    /// When the disk fails. The old file is there still, unless it was the last step that failed: then
-    /// `name` is the new file, and which of the two a crash would leave is not known.
+    /// On an I/O error. The old file remains unless the directory fsync failed. In that case `name`
+    /// is the new file, but a crash could leave either.
     pub fn commit(mut self, name: &str) -> io::Result<()> {
         self.sync()?;
-        // Closed first: what a network file system says at the end must be heard by nobody later.
+        // Close before renaming: a network file system may defer work until close.
         self.sink = None;
         if let Err(error) = self.disk.rename(&self.temporary, name) {
             self.remove();
@@ -48,7 +48,7 @@ impl Replacement {
     }
 
     fn remove(&self) {
-        // What remains is in nobody's way: the next one of this name empties it.
+        // A leftover is harmless: it is truncated when the name is next used.
         let _remains = self.disk.remove(&self.temporary);
     }
 }

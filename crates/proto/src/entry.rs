@@ -170,7 +170,7 @@ impl TryFrom<wire::Entry> for Entry {
             },
             E::SetTiming(timing) => Entry::SetTiming(timing.into()),
             E::SetCommon(set) => {
-                let common = required(set.common, "what is to be common")?;
+                let common = required(set.common, "the cluster-wide state")?;
                 let (version, payload) = (common.version, common.payload);
                 Entry::SetCommon { kind: common_kind(set.kind)?, version, payload }
             }
@@ -401,7 +401,7 @@ impl TryFrom<wire::Rejected> for ours::Rejected {
 }
 
 impl From<&ours::Outcome> for wire::ProposeReply {
-    /// The version that an applied entry made is told only by who applied it; here it is 0.
+    /// Sets the topology version to 0: only the sentinel that applied the entry knows it.
     fn from(outcome: &ours::Outcome) -> Self {
         use wire::propose_reply::Outcome as O;
         let outcome = match outcome {

@@ -1,10 +1,10 @@
 //! The wire formats of the control plane: code generated from `/proto`, and the conversions between
 //! it and our own types.
 //!
-//! What arrives is a stranger's: `TryFrom` turns it into types that cannot be wrong, or says what is
-//! missing. What leaves is ours: `From`. The meaning of the messages is `failover`'s.
+//! Incoming messages are untrusted: `TryFrom` validates them into internal types, or reports what
+//! is wrong. Outgoing messages use `From`. `failover` defines their semantics.
 //!
-//! **Invariant:** no generated type is used beyond the shells that send and receive.
+//! **Invariant:** generated types are used only in the I/O layers that send and receive them.
 
 mod entry;
 mod message;
@@ -15,25 +15,25 @@ mod topology;
 pub use message::{FromNode, FromSentinel};
 use slotward_types::NodeId;
 
-/// What data nodes and sentinels say to each other (`control.proto`).
+/// Messages between data nodes and sentinels (`control.proto`).
 #[allow(missing_docs, clippy::all, unreachable_pub)]
 pub mod control {
     tonic::include_proto!("slotward.control.v1");
 }
 
-/// What the members of the sentinels' Raft group say to each other (`raft.proto`).
+/// Messages between members of the sentinels' Raft group (`raft.proto`).
 #[allow(missing_docs, clippy::all, unreachable_pub)]
 pub mod raft {
     tonic::include_proto!("slotward.raft.v1");
 }
 
-/// A message that no peer of ours would send.
+/// A malformed message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
-    /// A part that must be there is not.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A part is there but impossible.
+    /// A field has an invalid value.
     #[error("{0} is not valid")]
     Invalid(&'static str),
 }
@@ -44,22 +44,22 @@ impl From<InvalidMessage> for tonic::Status {
     }
 }
 
-/// A topology in the form in which nodes keep it on disk: that of the wire, so fields can be added.
+/// Encodes a topology for storage on a node. Uses the wire format, so fields can be added.
 pub fn encode_topology(topology: &slotward_topology::Topology) -> Vec<u8> {
     prost::Message::encode_to_vec(&control::Topology::from(topology))
 }
 
-/// Reads what [`encode_topology`] has written.
+/// Decodes the output of [`encode_topology`].
 ///
 /// # Errors
-/// When the bytes are no topology.
+/// If the bytes are not a valid topology.
 pub fn decode_topology(bytes: &[u8]) -> Result<slotward_topology::Topology, InvalidMessage> {
     let wire: control::Topology =
         prost::Message::decode(bytes).map_err(|_| InvalidMessage::Invalid("the topology"))?;
     wire.try_into()
 }
 
-/// The part of a message that must be there.
+/// Unwraps a required field.
 fn required<T>(part: Option<T>, name: &'static str) -> Result<T, InvalidMessage> {
     part.ok_or(InvalidMessage::Missing(name))
 }

@@ -1,4 +1,4 @@
-//! What nodes and sentinels tell each other, on the wire.
+//! Wire conversions for messages between nodes and sentinels.
 
 use std::sync::Arc;
 
@@ -10,29 +10,29 @@ use crate::control as wire;
 use crate::topology::member;
 use crate::{InvalidMessage, id_bytes, node_id, required};
 
-/// What a node sends on its stream.
+/// A message from a node on its stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FromNode {
-    /// The first message: who it is.
+    /// The first message: identifies the node.
     Open(Member),
-    /// Every other one.
+    /// Any later message.
     Says(ours::ToSentinel),
 }
 
-/// What a sentinel sends on a node's stream.
+/// A message from a sentinel on a node's stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FromSentinel {
-    /// The first message: which sentinel it is.
+    /// The first message: identifies the sentinel.
     Welcome(ours::SentinelId),
-    /// Every other one, but for…
+    /// Any later message except a topology patch.
     Says(ours::ToNode),
-    /// …a topology after the first: only what has changed.
+    /// A delta against the previous topology on this stream.
     Changes(Box<TopologyPatch>),
 }
 
 impl FromSentinel {
-    /// What this says to a node that was told `known` last on the same stream, which is kept up to date. None if it
-    /// changes another topology, or says nothing.
+    /// Converts this to a state machine message, and updates `known`, the stream's last topology.
+    /// Returns `None` for a welcome, or for a patch with a different base.
     pub fn said(self, known: &mut Arc<Topology>) -> Option<ours::ToNode> {
         let said = match self {
             FromSentinel::Says(said) => said,
@@ -110,7 +110,7 @@ impl TryFrom<wire::SentinelMessage> for FromSentinel {
                 let gone = patch.gone_nodes.iter().map(|node| node_id(node));
                 return Ok(FromSentinel::Changes(Box::new(TopologyPatch {
                     base: patch.base,
-                    changed: required(patch.changed, "what has changed")?.try_into()?,
+                    changed: required(patch.changed, "the patch's topology")?.try_into()?,
                     gone_nodes: gone.collect::<Result<_, _>>()?,
                     gone_shards: patch.gone_shards.into_iter().map(ShardId).collect(),
                 })));
@@ -247,7 +247,7 @@ impl TryFrom<wire::Prepared> for ours::Prepared {
 
     fn try_from(prepared: wire::Prepared) -> Result<Self, InvalidMessage> {
         Ok(ours::Prepared {
-            from: member(prepared.from, "who is prepared")?,
+            from: member(prepared.from, "the prepare reply's sender")?,
             shard: ShardId(prepared.shard),
             epoch: Epoch(prepared.epoch),
             history: required(prepared.history, "the history")?.into(),

@@ -1,4 +1,4 @@
-//! What is sent is what arrives; what cannot be is refused.
+//! Round-trip and validation tests.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The topology and what is seen of the nodes, on the wire.
+//! Wire conversions for the topology and node health.
 
 use slotward_topology as ours;
 use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
@@ -23,7 +23,7 @@ impl TryFrom<wire::Member> for ours::Member {
     }
 }
 
-/// A member that must be there.
+/// Decodes a required member field.
 pub(crate) fn member(
     member: Option<wire::Member>,
     name: &'static str,
@@ -119,7 +119,7 @@ impl TryFrom<wire::Node> for ours::Node {
     }
 }
 
-/// A set of slots as ranges.
+/// Encodes a slot set as ranges.
 pub(crate) fn ranges_to_wire(slots: &ours::SlotRanges) -> Vec<wire::SlotRange> {
     let ranges = slots.ranges().iter();
     ranges
@@ -127,7 +127,7 @@ pub(crate) fn ranges_to_wire(slots: &ours::SlotRanges) -> Vec<wire::SlotRange> {
         .collect()
 }
 
-/// The set of slots that these ranges make.
+/// Decodes ranges into a slot set.
 pub(crate) fn ranges_from_wire(
     ranges: Vec<wire::SlotRange>,
 ) -> Result<ours::SlotRanges, InvalidMessage> {
@@ -287,7 +287,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
                 .collect::<Result<_, _>>()?,
             shards_ever: topology.shards_ever,
             timing,
-            // A sentinel of a version without moves says nothing of them, and has none.
+            // Sentinel versions without slot moves omit this field.
             moves: topology.moves.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             functions: topology.functions.map(Into::into).unwrap_or_default(),
             users: topology.users.map(Into::into).unwrap_or_default(),
@@ -363,7 +363,7 @@ impl From<ours::CommonKind> for wire::CommonKind {
     }
 }
 
-/// What the number stands for.
+/// Decodes a `CommonKind` from its wire value.
 pub(crate) fn common_kind(number: i32) -> Result<ours::CommonKind, InvalidMessage> {
     match wire::CommonKind::try_from(number) {
         Ok(wire::CommonKind::Functions) => Ok(ours::CommonKind::Functions),
@@ -371,7 +371,7 @@ pub(crate) fn common_kind(number: i32) -> Result<ours::CommonKind, InvalidMessag
         Ok(wire::CommonKind::Settings) => Ok(ours::CommonKind::Settings),
         Ok(wire::CommonKind::Indexes) => Ok(ours::CommonKind::Indexes),
         Ok(wire::CommonKind::AuthKeys) => Ok(ours::CommonKind::AuthKeys),
-        _ => Err(InvalidMessage::Invalid("what is to be common")),
+        _ => Err(InvalidMessage::Invalid("the kind of cluster-wide state")),
     }
 }
 

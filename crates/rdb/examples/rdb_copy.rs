@@ -1,6 +1,5 @@
-//! Reads an RDB stream from standard input and writes what it holds to standard output, in the form
-//! that this crate writes. Compares the crate with other servers: load their files, have them load
-//! ours.
+//! Reads an RDB stream from stdin and re-encodes it to stdout. Used to test compatibility with
+//! other servers in both directions.
 
 use std::io::{Read, Write};
 

@@ -1,13 +1,13 @@
-//! Values of the array type in an RDB stream, as Redis from 8.8 on has them.
+//! RDB encoding of arrays, as in Redis 8.8 and later.
 //!
 //! ```text
-//! number of elements, whether a cursor follows (0 or 1), [where the last element was appended]
-//! for each element: index, form, value
+//! number of elements, whether a cursor follows (0 or 1), [index of the last append]
+//! for each element: index, type, value
 //! ```
 //!
-//! Numbers are in the form of lengths. The forms of a value: 0 a string, 1 an integer (8, little
-//! endian), 2 a double (8, little endian), 3 a string of at most seven bytes. Elements that print as
-//! a number with a point are written as strings, which is what they are to clients.
+//! Numbers use the length encoding. Value types: 0 string, 1 integer (8 bytes, little endian), 2
+//! double (8 bytes, little endian), 3 string of at most seven bytes. Decimals are written as
+//! strings, which is how clients see them.
 
 use std::io::Read;
 
@@ -17,18 +17,18 @@ use crate::error::RdbError;
 use crate::input::Input;
 use crate::output::Output;
 
-const DAMAGED: RdbError = RdbError::Damaged("an array");
+const DAMAGED: RdbError = RdbError::Damaged("invalid array");
 
 const STRING: u64 = 0;
 const INT: u64 = 1;
 const DOUBLE: u64 = 2;
 const SHORT_STRING: u64 = 3;
-/// Longest string of the form for short ones.
+/// Maximum length of a `SHORT_STRING`.
 const SHORT_MAX: usize = 7;
-/// Redis keeps integers of this many bits as such, and none larger.
+/// Maximum bit width of the integers that Redis stores in binary form.
 const INT_BITS: u32 = 62;
 
-/// Writes an array behind its kind and key.
+/// Writes an array's body, which follows the type byte and key.
 pub(crate) fn write(out: &mut Output, array: &Array) {
     out.number(array.count());
     match array.cursor() {
@@ -86,7 +86,7 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Array, RdbError> {
             return Err(DAMAGED);
         }
     }
-    // Redis says that there is no cursor in two ways.
+    // Redis also encodes "no cursor" as an out-of-range index.
     array.set_cursor(cursor.filter(|at| *at <= Array::INDEX_MAX));
     Ok(array)
 }

@@ -1,7 +1,7 @@
-//! One value as `DUMP` gives it and `RESTORE` takes it.
+//! The payload format of `DUMP` and `RESTORE`.
 //!
 //! ```text
-//! kind (1)  the value in the form of a stream  version (2, little endian)  CRC-64 of all before (8)
+//! kind (1)  RDB-encoded value  version (2, little endian)  CRC-64 of all before (8)
 //! ```
 
 use slotward_keyspace::{EncodingLimits, Value, ValueRef};
@@ -17,19 +17,19 @@ use crate::writer::Dialect;
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
 
-/// The payload that stands for a value. `compress` makes long strings smaller.
+/// Serializes a value. `compress` enables LZF compression of long strings.
 pub fn dump(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
     let mut out = Output::new(compress).without_keys();
     if let ValueRef::List(list) = value {
-        // It only grows where that is written to, and need not move on the way.
+        // Reserve up front to avoid reallocation; untouched pages cost no memory.
         out.bytes.reserve(list.heap_bytes());
     }
     write_value(&mut out, b"", value);
     sealed(out.bytes)
 }
 
-/// The same for a client, who may take it anywhere: what ties a time series to other keys is left out, as in
-/// Redis.
+/// Like `dump`, for clients, which may restore the payload anywhere. As in Redis, omits a time
+/// series' compaction links to other keys.
 pub fn dump_detached(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
     match value {
         ValueRef::Series(series) if series.is_tied() => {
@@ -53,7 +53,7 @@ pub fn dump_for(dialect: Dialect, value: &ValueRef<'_>) -> Vec<u8> {
     sealed_as(VERSION_VALKEY_MIN, out.bytes)
 }
 
-/// Gives a body the end that makes it a payload.
+/// Appends the version and checksum footer.
 pub(crate) fn sealed(bytes: Vec<u8>) -> Vec<u8> {
     sealed_as(VERSION_WRITTEN, bytes)
 }
@@ -65,7 +65,7 @@ fn sealed_as(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// The body of a payload whose end is as it should be, and its version.
+/// Verifies a payload's footer and returns its body and version.
 pub(crate) fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
     let (summed, checksum) =
         payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(RdbError::BadChecksum)?;
@@ -81,12 +81,11 @@ pub(crate) fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
     Ok((body, version))
 }
 
-/// The value that a payload stands for.
+/// Deserializes a payload.
 ///
 /// # Errors
-/// [`RdbError::BadVersion`] or [`RdbError::BadChecksum`] when the payload's end is not what it should
-/// be, which tells a payload from elsewhere; any other when the value itself is damaged or cannot be
-/// kept.
+/// [`RdbError::BadVersion`] or [`RdbError::BadChecksum`] if the footer is invalid, which indicates
+/// a foreign payload; any other error if the value is corrupt or unsupported.
 pub fn restore(
     payload: &[u8],
     limits: &EncodingLimits,
@@ -100,11 +99,11 @@ pub fn restore(
     let value = read_value(&mut input, value_kind, limits)?;
     let (rest, unread) = input.into_rest();
     if !rest.is_empty() || !unread.is_empty() {
-        return Err(RdbError::Damaged("there is more than a value"));
+        return Err(RdbError::Damaged("trailing bytes after the value"));
     }
     match value {
         Found::Value(value) => Ok(value),
-        Found::Empty => Err(RdbError::Damaged("a collection without elements")),
+        Found::Empty => Err(RdbError::Damaged("empty collection")),
         Found::Module(module) => Err(RdbError::ModuleValue { key: String::new(), module }),
     }
 }
@@ -149,7 +148,7 @@ mod tests {
 
     #[test]
     fn arrays_in_every_form_of_their_elements() {
-        // Four elements, the last of them appended at 6: one in each form.
+        // Four elements, one of each type, with the cursor at 6.
         let mut body = b"\x1c\x04\x01\x06\x00\x00\x09a string.\x01\x01".to_vec();
         body.extend_from_slice(&(-42i64).to_le_bytes());
         body.extend_from_slice(b"\x41\x2c\x02");
@@ -212,11 +211,11 @@ mod tests {
             if let Value::Sketch(sketch) = &value
                 && let Sketch::TopK(top) = &**sketch
             {
-                // Redis writes pointers with it, which are nobody's business.
+                // Redis also serializes raw pointers here, which we do not reproduce.
                 assert_eq!(top.list(), [(&b"b"[..], 9), (b"hello", 7)]);
                 continue;
             }
-            // Compressed texts may differ.
+            // The compressed bytes may differ.
             let again = read(&dump(&value.as_ref(), true)).expect(why);
             assert_eq!(dump(&again.as_ref(), false), dump(&value.as_ref(), false), "{why}");
         }
@@ -293,7 +292,7 @@ mod tests {
                 body[at] = byte;
             }
             if let Ok(value) = read(&sealed(&body)) {
-                // What was accepted is a value like any other.
+                // An accepted value must be fully usable.
                 let again = dump(&value.as_ref(), true);
                 prop_assert!(read(&again).is_ok());
             }

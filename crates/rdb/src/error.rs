@@ -1,45 +1,45 @@
-//! Why an RDB stream could not be read.
+//! RDB decoding errors.
 
 use std::io;
 
-/// Why an RDB stream, or a value in its form, could not be read.
+/// An error while reading an RDB stream or `DUMP` payload.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
-    /// The stream does not begin as one of Redis or Valkey does.
+    /// The stream lacks the Redis or Valkey magic bytes.
     #[error("not an RDB stream: it does not begin with REDIS and a version")]
     BadMagic,
-    /// The stream is of a version that is newer than any known one.
-    #[error("RDB version {0} is not known")]
+    /// The version is outside the supported range.
+    #[error("unknown RDB version {0}")]
     BadVersion(u32),
-    /// The stream ended in the middle.
-    #[error("the RDB stream ends in the middle")]
+    /// The stream is truncated.
+    #[error("the RDB stream is truncated")]
     Truncated,
     /// The checksum at the end does not match.
     #[error("RDB CRC error: the checksum does not match")]
     BadChecksum,
-    /// Bytes that no version of the format has at this place.
+    /// The bytes are invalid in every version of the format.
     #[error("the RDB stream is damaged: {0}")]
     Damaged(&'static str),
-    /// Something else stands where only functions may.
-    #[error("the payload holds what is not a function")]
+    /// A function payload contains other data.
+    #[error("the payload contains data other than functions")]
     NotAFunction,
-    /// A compressed string that does not decompress to its length.
-    #[error("the RDB stream is damaged: a compressed string")]
+    /// A compressed string does not decompress to its declared length.
+    #[error("the RDB stream is damaged: invalid compressed string")]
     BadCompression,
     /// A string above the limit.
     #[error("the RDB stream holds a string of {0} bytes, above the limit")]
     StringTooLong(u64),
-    /// A value of a kind that this server does not have.
+    /// A feature that this server does not support.
     #[error("the RDB stream holds {0}, which this server does not support")]
     Unsupported(&'static str),
-    /// The whole stream is compressed, as Valkey does it from 9.2 on (`rdbcompression lz4|zstd`).
+    /// The whole stream is compressed, as in Valkey 9.2 and later (`rdbcompression lz4|zstd`).
     #[error(
-        "the stream is compressed as a whole: have its writer save it with `rdbcompression yes`"
+        "whole-stream compression is not supported: save it on the source server with `rdbcompression yes`"
     )]
     CompressedWhole,
     /// A key whose value only a module can read.
     #[error(
-        "the key {key:?} holds a value of the module type {module}, which this server does not have"
+        "the key {key:?} holds a value of the module type {module}, which this server does not support"
     )]
     ModuleValue {
         /// The key.
@@ -47,26 +47,26 @@ pub enum RdbError {
         /// The name of the type.
         module: String,
     },
-    /// Something that only a module can read and that belongs to no key's value.
-    #[error("there are data of the module type {0}, which this server does not have")]
+    /// Auxiliary data that only a module can read.
+    #[error("found data of the module type {0}, which this server does not support")]
     ModuleData(String),
-    /// A key whose value is of a type that no known version writes.
-    #[error("the key {key:?} holds a value of the type {kind}, which this server does not know")]
+    /// A key with an unknown value type.
+    #[error("the key {key:?} holds a value of unknown type {kind}")]
     UnknownKind {
         /// The key.
         key: String,
-        /// The number of the type.
+        /// The type byte.
         kind: u8,
     },
-    /// An operation between keys that no known version writes.
-    #[error("there is an operation {0}, which this server does not know")]
+    /// An unknown opcode.
+    #[error("unknown RDB opcode {0}")]
     UnknownOperation(u8),
-    /// What is not understood stands in a stream of a version that is not known either.
-    #[error("RDB version {version} is not known, and not all of it is understood: {error}")]
+    /// A parse error in a stream of an unknown version.
+    #[error("cannot parse unknown RDB version {version}: {error}")]
     OfUnknownVersion {
         /// The version.
         version: u32,
-        /// What is not understood.
+        /// The underlying error.
         error: Box<RdbError>,
     },
     /// Reading failed.
@@ -74,16 +74,16 @@ pub enum RdbError {
     Io(#[from] io::Error),
 }
 
-/// How much of a key a message has.
+/// Maximum number of key bytes shown in a message.
 const NAMED_BYTES_MAX: usize = 100;
 
-/// A key as messages name it.
+/// Formats a key for an error message.
 pub(crate) fn named(key: &[u8]) -> String {
     String::from_utf8_lossy(&key[..key.len().min(NAMED_BYTES_MAX)]).into_owned()
 }
 
 impl RdbError {
-    /// The same, about the value of this key.
+    /// Attaches the key to a `ModuleValue` error.
     pub(crate) fn about(self, key: &[u8]) -> RdbError {
         match self {
             RdbError::ModuleValue { module, .. } => {
@@ -93,7 +93,7 @@ impl RdbError {
         }
     }
 
-    /// Whether the bytes are to blame, and not what this server can read.
+    /// Whether the data is corrupt, as opposed to unsupported.
     pub fn is_damage(&self) -> bool {
         match self {
             RdbError::Truncated
@@ -115,7 +115,7 @@ impl RdbError {
         }
     }
 
-    /// Whether the same bytes would fail again, here and now: what ended early may come whole next time.
+    /// Whether a retry would fail again. Truncation and I/O errors may be transient.
     pub fn is_lasting(&self) -> bool {
         !matches!(self, RdbError::Truncated | RdbError::Io(_))
     }

@@ -1,5 +1,5 @@
-//! Libraries of functions as `FUNCTION DUMP` gives them and `FUNCTION RESTORE` takes them: each as it
-//! stands in a stream, then the end of a `DUMP`.
+//! The payload format of `FUNCTION DUMP` and `FUNCTION RESTORE`: RDB-encoded libraries, followed by
+//! the `DUMP` footer.
 
 use crate::dump::{sealed, unsealed};
 use crate::error::RdbError;
@@ -7,7 +7,7 @@ use crate::input::{Input, ReadLimits};
 use crate::output::Output;
 use crate::wire::op;
 
-/// The payload that stands for libraries, given by their texts.
+/// Serializes libraries, given their source code.
 pub fn dump_functions<'t>(texts: impl IntoIterator<Item = &'t [u8]>, compress: bool) -> Vec<u8> {
     let mut out = Output::new(compress);
     for text in texts {
@@ -17,11 +17,11 @@ pub fn dump_functions<'t>(texts: impl IntoIterator<Item = &'t [u8]>, compress: b
     sealed(out.bytes)
 }
 
-/// The texts of the libraries that a payload stands for.
+/// Returns the source code of the libraries in a payload.
 ///
 /// # Errors
-/// [`RdbError::BadVersion`] or [`RdbError::BadChecksum`] when the payload's end is not what it should
-/// be; any other when it holds something else, or is damaged.
+/// [`RdbError::BadVersion`] or [`RdbError::BadChecksum`] if the footer is invalid; any other error
+/// if the payload is corrupt or contains other data.
 pub fn restore_functions(
     payload: &[u8],
     read_limits: ReadLimits,
@@ -33,10 +33,10 @@ pub fn restore_functions(
         match input.byte() {
             Ok(op::FUNCTION) => texts.push(input.string()?),
             Ok(op::FUNCTION_PREVIEW) => {
-                return Err(RdbError::Unsupported("functions of a preview of Redis 7"));
+                return Err(RdbError::Unsupported("functions in the pre-release Redis 7 format"));
             }
             Ok(_) => return Err(RdbError::NotAFunction),
-            // There is nothing more.
+            // End of input.
             Err(_) => return Ok(texts),
         }
     }

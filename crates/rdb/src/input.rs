@@ -1,4 +1,4 @@
-//! Bytes, lengths, strings and numbers of an RDB stream, in the order they come.
+//! Buffered decoding of RDB primitives: bytes, lengths, strings and numbers.
 
 use std::io::Read;
 
@@ -6,15 +6,16 @@ use crate::crc64::crc64;
 use crate::error::RdbError;
 use crate::lzf;
 
-/// Limits on what a stream may make us hold.
+/// Allocation limits for untrusted input.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimits {
-    /// Longest string.
+    /// Maximum string length.
     pub string_bytes_max: u64,
 }
 
 impl ReadLimits {
-    /// For a data set, which may hold anything that a server has accepted. Memory still grows only as bytes arrive.
+    /// No limits, for a full data set, which may hold anything a server accepted. Memory still
+    /// grows only as bytes arrive.
     pub const NONE: ReadLimits = ReadLimits { string_bytes_max: u64::MAX };
 }
 
@@ -24,39 +25,39 @@ impl Default for ReadLimits {
     }
 }
 
-/// What stands where a length is expected: a length, or the form of a special string.
+/// A decoded length field: a length, or a special string encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Length {
     Plain(u64),
-    /// A string in the special form with this number.
+    /// The number of a special string encoding.
     Special(u8),
 }
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// A long string is read in pieces of this size, so that memory follows what arrives.
+/// Maximum initial allocation for a string. Beyond it, memory grows as bytes arrive.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A source of bytes, buffered, with the checksum of what was consumed.
+/// A buffered byte source that checksums the bytes consumed.
 pub(crate) struct Input<R> {
     source: R,
     buffer: Vec<u8>,
     at: usize,
-    /// Up to here the buffer holds what was read.
+    /// End of the valid data in the buffer.
     end: usize,
-    /// Whether somebody asks for the checksum.
+    /// Whether to compute the checksum.
     is_summed: bool,
-    /// Up to here the buffer's bytes are in `crc`.
+    /// Buffer offset up to which bytes are included in `crc`.
     summed: usize,
     crc: u64,
-    /// Where the buffer begins in the stream.
+    /// Stream offset of the buffer's start.
     begins_at: u64,
-    /// Whether the source has no more.
+    /// Whether the source has reached EOF.
     ended: bool,
     limits: ReadLimits,
 }
 
 impl Input<std::io::Empty> {
-    /// What lies at `position` in a stream whose checksum somebody else computes.
+    /// Reads from a buffer taken at `position` of a stream that is checksummed elsewhere.
     pub(crate) fn whole(buffer: Vec<u8>, position: u64, limits: ReadLimits) -> Self {
         let end = buffer.len();
         let source = std::io::empty();
@@ -73,22 +74,22 @@ impl<R: Read> Input<R> {
         Input { source, buffer, at, end, is_summed: true, summed, crc, begins_at, ended, limits }
     }
 
-    /// One whose checksum nobody asks for.
+    /// Creates an input that skips checksumming.
     pub(crate) fn unsummed(source: R, limits: ReadLimits) -> Self {
         Input { is_summed: false, ..Input::new(source, limits) }
     }
 
-    /// Where in the stream the next byte is.
+    /// Stream offset of the next byte.
     pub(crate) fn position(&self) -> u64 {
         self.begins_at + self.at as u64
     }
 
-    /// What was read and not consumed.
+    /// The buffered, unconsumed bytes.
     pub(crate) fn buffered(&self) -> &[u8] {
         &self.buffer[self.at..self.end]
     }
 
-    /// Reads behind what is buffered, at least `least` bytes' room; false at the end of the source.
+    /// Reads more data, after reserving at least `min_spare` bytes. Returns `false` at EOF.
     pub(crate) fn read_more(&mut self, least: usize) -> Result<bool, RdbError> {
         if self.ended {
             return Ok(false);
@@ -108,13 +109,13 @@ impl<R: Read> Input<R> {
         Ok(read > 0)
     }
 
-    /// Takes the next `len` bytes, which are buffered, out of the stream.
+    /// Consumes and returns the next `len` bytes, which must be buffered.
     pub(crate) fn take_buffered(&mut self, len: usize) -> Vec<u8> {
-        assert!(len <= self.end - self.at, "what is taken is there");
+        assert!(len <= self.end - self.at, "not enough buffered bytes");
         let from = self.at;
         self.at += len;
         self.crc();
-        // Whichever is less is copied.
+        // Copy the smaller part.
         if len < self.end - self.at {
             return self.buffer[from..self.at].to_vec();
         }
@@ -138,7 +139,7 @@ impl<R: Read> Input<R> {
         self.crc
     }
 
-    /// Gives back the source and the bytes that were read from it but not consumed.
+    /// Returns the source and the buffered, unconsumed bytes.
     pub(crate) fn into_rest(mut self) -> (R, Vec<u8>) {
         self.buffer.truncate(self.end);
         self.buffer.drain(..self.at);
@@ -146,7 +147,7 @@ impl<R: Read> Input<R> {
     }
 
     fn refill(&mut self) -> Result<(), RdbError> {
-        debug_assert_eq!(self.at, self.end, "what is left in the buffer is read first");
+        debug_assert_eq!(self.at, self.end, "buffer must be empty before a refill");
         self.crc();
         self.begins_at += self.at as u64;
         (self.at, self.end, self.summed) = (0, 0, 0);
@@ -204,20 +205,20 @@ impl<R: Read> Input<R> {
             _ => match first {
                 0x80 => Length::Plain(u64::from(u32::from_be_bytes(self.array()?))),
                 0x81 => Length::Plain(u64::from_be_bytes(self.array()?)),
-                _ => return Err(RdbError::Damaged("a length")),
+                _ => return Err(RdbError::Damaged("invalid length encoding")),
             },
         })
     }
 
-    /// A length.
+    /// Reads a length.
     pub(crate) fn length(&mut self) -> Result<u64, RdbError> {
         match self.length_or_special()? {
             Length::Plain(length) => Ok(length),
-            Length::Special(_) => Err(RdbError::Damaged("a string where a length belongs")),
+            Length::Special(_) => Err(RdbError::Damaged("expected a length, found a string")),
         }
     }
 
-    /// A string of any form.
+    /// Reads a string in any encoding.
     pub(crate) fn string(&mut self) -> Result<Vec<u8>, RdbError> {
         let number = match self.length_or_special()? {
             Length::Plain(len) => return self.bytes(len),
@@ -225,7 +226,7 @@ impl<R: Read> Input<R> {
             Length::Special(1) => i32::from(i16::from_le_bytes(self.array()?)),
             Length::Special(2) => i32::from_le_bytes(self.array()?),
             Length::Special(3) => return self.compressed(),
-            Length::Special(_) => return Err(RdbError::Damaged("the form of a string")),
+            Length::Special(_) => return Err(RdbError::Damaged("unknown string encoding")),
         };
         Ok(itoa::Buffer::new().format(number).as_bytes().to_vec())
     }
@@ -246,12 +247,12 @@ impl<R: Read> Input<R> {
         lzf::decompress(&compressed, len as usize)
     }
 
-    /// A double in eight bytes.
+    /// Reads a binary double.
     pub(crate) fn binary_double(&mut self) -> Result<f64, RdbError> {
         Ok(f64::from_le_bytes(self.array()?))
     }
 
-    /// A double in the old form: decimal digits behind their number.
+    /// Reads a double in the legacy format: length-prefixed decimal text.
     pub(crate) fn text_double(&mut self) -> Result<f64, RdbError> {
         match self.byte()? {
             255 => Ok(f64::NEG_INFINITY),
@@ -260,14 +261,14 @@ impl<R: Read> Input<R> {
             len => {
                 let digits = self.bytes(u64::from(len))?;
                 let text =
-                    std::str::from_utf8(&digits).map_err(|_| RdbError::Damaged("a score"))?;
-                text.parse().map_err(|_| RdbError::Damaged("a score"))
+                    std::str::from_utf8(&digits).map_err(|_| RdbError::Damaged("invalid score"))?;
+                text.parse().map_err(|_| RdbError::Damaged("invalid score"))
             }
         }
     }
 }
 
-/// Reads once; 0 is the end.
+/// Reads once, retrying if interrupted. Returns 0 at EOF.
 fn read(source: &mut impl Read, buffer: &mut [u8]) -> Result<usize, RdbError> {
     loop {
         match source.read(buffer) {

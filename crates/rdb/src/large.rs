@@ -1,4 +1,4 @@
-//! Writing large values piece by piece, so that they are not in memory a second time.
+//! Streams large values in chunks, to avoid a full serialized copy in memory.
 
 use slotward_keyspace::{DbIndex, Frozen, Item, Value};
 use slotward_types::UnixMillis;
@@ -8,27 +8,27 @@ use crate::values::{begin, write_list_node, write_value};
 use crate::wire::kind;
 use crate::writer::{Dialect, Writer};
 
-/// A key with a value as it was when it was frozen.
+/// A key with a frozen value.
 #[derive(Debug)]
 pub struct LargeEntry {
     /// The database.
     pub db: DbIndex,
     /// The key.
     pub key: Vec<u8>,
-    /// What it held.
+    /// The frozen value.
     pub value: Frozen,
-    /// When it ends, if it does.
+    /// The expiry time, if any.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// How many bytes are made before they are handed on.
+/// Number of bytes buffered before each flush.
 const PIECE_BYTES: usize = 256 << 10;
 
 impl Writer {
-    /// Writes a large entry; `hand_on` gets the stream's bytes as they are made.
+    /// Writes a large entry, passing the output to `sink` in chunks.
     ///
     /// # Errors
-    /// What `hand_on` gives.
+    /// Propagates errors from `sink`.
     pub fn large<E>(
         &mut self,
         entry: &LargeEntry,
@@ -80,18 +80,18 @@ impl Writer {
     }
 }
 
-/// How the fields of a hash are written.
+/// The RDB encoding of a hash's fields.
 pub(crate) enum HashForm {
-    /// None of them ends.
+    /// No field has a TTL.
     Plain,
-    /// Ends are counted from the earliest, which is 1; 0 stands for none.
+    /// Expiry times are stored as `time - earliest + 1`; 0 means no TTL.
     Redis { earliest: UnixMillis },
-    /// The end stands behind the value, -1 for none.
+    /// The expiry time follows the value; -1 means no TTL.
     Valkey,
 }
 
 impl HashForm {
-    /// Writes what comes before the fields.
+    /// Writes the hash's header.
     pub(crate) fn begin(
         out: &mut Output,
         key: &[u8],
@@ -109,7 +109,7 @@ impl HashForm {
                 begin(out, kind::HASH_EXPIRING, key);
                 out.raw(&earliest.0.to_le_bytes());
             }
-            // The number that Redis gave to something else.
+            // Valkey reuses a type byte that has a different meaning in Redis.
             HashForm::Valkey => begin(out, kind::HASH_EXPIRING_OLD, key),
         }
         out.length(len);

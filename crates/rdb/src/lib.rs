@@ -1,11 +1,11 @@
-//! The RDB format, in which data sets travel to replicas and rest on disk.
+//! The RDB format, used for full syncs and on-disk snapshots.
 //!
-//! Reads every form of the types this server has that any Redis from 2.6 to 8.2 wrote; writes what
-//! every Redis from 7.0 on loads. Knows nothing of files, sockets or snapshots: a [`Reader`] takes
-//! any source of bytes, a [`Writer`] fills a buffer.
+//! Reads every encoding of the supported types written by Redis 2.6 to 8.2, and writes a format
+//! that Redis 7.0 and later can load. Independent of files, sockets and snapshots: a [`Reader`]
+//! takes any byte source, and a [`Writer`] fills a buffer.
 //!
-//! **Invariants:** nothing is reserved on the word of a stream; damage is an error, never a panic; a
-//! data set with something in it that cannot be kept is refused, not trimmed.
+//! **Invariants:** declared lengths are never trusted for allocation; corruption is an error, never
+//! a panic; a data set with unsupported content is rejected, not partly loaded.
 
 mod array_values;
 mod crc64;

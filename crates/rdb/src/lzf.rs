@@ -1,8 +1,8 @@
-//! LZF, the small compression that RDB uses for strings.
+//! LZF, the string compression used by RDB.
 //!
-//! A control byte below 32 announces that many literal bytes plus one; any other one a copy of
-//! what came before: its upper three bits (and, if they are all set, the next byte) give the
-//! length minus two, its lower five bits and the next byte the distance minus one.
+//! A control byte `n` below 32 starts a run of `n + 1` literals. Any other starts a back-reference
+//! (a *copy*): its upper three bits (plus the next byte, if all are set) give the length minus two;
+//! its lower five bits and the next byte give the distance minus one.
 
 use std::ops::Range;
 
@@ -11,34 +11,34 @@ use crate::error::RdbError;
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
 const COPY_MAX: usize = 7 + 255 + 2;
-/// The most bits that the hash of a sequence has.
+/// Maximum number of bits in a match table index.
 const HASH_BITS_MAX: u32 = 13;
 
-/// Compresses strings; keeps its table between them.
+/// A compressor that reuses its match table across strings.
 #[derive(Default)]
 pub(crate) struct Compressor {
-    /// Where a sequence of three bytes with this hash was last seen; a power of two, as large as the longest string
-    /// needs. A hint: checked before use, so entries left by another string do no harm.
+    /// Last position of each three-byte sequence, by hash. Its size is a power of two that grows
+    /// with the input. Matches are verified, so stale entries from other strings are harmless.
     seen: Vec<u32>,
-    /// The last form.
+    /// The reusable output buffer.
     form: Vec<u8>,
 }
 
-/// The buffer for forms is given back if it has grown beyond this.
+/// Maximum output buffer capacity retained for reuse.
 const FORM_BYTES_KEPT: usize = 1 << 20;
 
 /// Bytes that are compared or copied at once.
 const WORD: usize = 8;
 
 impl Compressor {
-    /// The compressed form of `input`, if it has at most `max` bytes.
-    /// The buffer should come back by [`Compressor::keep`].
+    /// Compresses `input`, if the result has at most `max` bytes. Return the buffer with
+    /// [`Compressor::recycle`].
     pub(crate) fn compressed(&mut self, input: &[u8], max: usize) -> Option<Vec<u8>> {
         if u32::try_from(input.len()).is_err() {
             return None;
         }
         let mut form = std::mem::take(&mut self.form);
-        // Between two looks at its length it grows by literals, and a copy.
+        // Between length checks, the output can grow by a run of literals and a copy.
         form.resize(input.len() + input.len().div_ceil(LITERALS_MAX) + 2 * WORD, 0);
         let len = self.compress(input, &mut form, max);
         form.truncate(len.unwrap_or(0));
@@ -49,7 +49,7 @@ impl Compressor {
         Some(form)
     }
 
-    /// Takes back a buffer for the next form.
+    /// Takes back an output buffer for reuse.
     pub(crate) fn keep(&mut self, mut form: Vec<u8>) {
         if form.capacity() > FORM_BYTES_KEPT {
             form = Vec::new();
@@ -63,11 +63,11 @@ impl Compressor {
         if self.seen.len() < places {
             self.seen = vec![0; places];
         }
-        // Apart from `self`, so that the table's place and size stay in registers.
+        // Use a local slice, so that the table's pointer and length stay in registers.
         let seen = &mut self.seen[..];
         let mask = seen.len() - 1;
         let (mut at, mut literals_from, mut to, mut last_len) = (0, 0, 0, 0);
-        // The last few bytes begin no copy: then all others can be read a word at a time.
+        // No match starts in the last few bytes, so every other position can be read as a word.
         while let Some(here) = word_at(input, at) {
             let hash = (here as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
             let before = std::mem::replace(&mut seen[hash as usize & mask], at as u32) as usize;
@@ -99,8 +99,9 @@ impl Compressor {
     }
 }
 
-/// Goes on behind a copy for as long as one other byte and the same copy follow, as in a row of ids. That needs no
-/// table. The copy is shorter than two words. Returns where it has come to in both.
+/// Fast path for repeats of one literal followed by the same copy, as in a sequence of IDs. Needs
+/// no table lookups. The copy must be shorter than two words. Returns the new input and output
+/// positions.
 #[inline(never)]
 fn follow(
     input: &[u8],
@@ -129,13 +130,13 @@ fn follow(
     (input.len() - rest.len(), to)
 }
 
-/// The eight bytes there, as a number.
+/// Loads eight bytes at `at`, little endian.
 #[inline]
 fn word_at(input: &[u8], at: usize) -> Option<u64> {
     input.get(at..at + WORD)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
-/// How many bytes from `at` on are the same as those so far back. The first word is.
+/// Length of the match between `at` and `at - distance`. The first word is known to match.
 #[inline(always)]
 fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
     match (word_at(input, at + WORD), word_at(input, at - distance + WORD)) {
@@ -161,10 +162,11 @@ fn long_match_len(input: &[u8], at: usize, distance: usize) -> usize {
     (checked..here.len()).find(|len| here[*len] != before[*len]).unwrap_or(here.len())
 }
 
-/// Writes bytes as they are and returns where the next ones go.
+/// Writes literals and returns the new output position.
 #[inline(always)]
 fn put_literals(out: &mut [u8], to: usize, input: &[u8], literals: Range<usize>) -> usize {
-    // Between two copies there are mostly a few, or none. Both are written alike: which it is cannot be foreseen.
+    // Usually there are few literals or none. Handle both without a branch, which would be
+    // unpredictable.
     if let len @ 0..=WORD = literals.end - literals.start
         && let Some(word) = word_at(input, literals.start)
     {
@@ -186,7 +188,7 @@ fn put_many_literals(out: &mut [u8], mut to: usize, literals: &[u8]) -> usize {
     to
 }
 
-/// Writes a copy and returns where the next bytes go.
+/// Writes a back-reference and returns the new output position.
 #[inline]
 fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
     let (len, distance) = (len - 2, distance - 1);
@@ -198,17 +200,17 @@ fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
     to + 2 + usize::from(is_long)
 }
 
-/// The string that `input` is the compressed form of.
+/// Decompresses `input`.
 ///
 /// # Errors
-/// When it is not the form of a string of `len` bytes. Nothing is reserved beyond what the input
-/// can expand to.
+/// If it does not decompress to exactly `len` bytes. Never allocates more than the input can expand
+/// to.
 pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> {
-    // Three bytes of input make at most one longest copy.
+    // Three input bytes expand to at most `COPY_MAX` bytes.
     if len > input.len().div_ceil(3).saturating_mul(COPY_MAX) {
         return Err(RdbError::BadCompression);
     }
-    // With room behind it, so that short pieces are copied at a fixed length.
+    // Pad the buffer, so that short runs can use fixed-length copies.
     let mut out = vec![0; len + 2 * WORD];
     if expand(input, &mut out) != Some(len) {
         return Err(RdbError::BadCompression);
@@ -217,7 +219,8 @@ pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> 
     Ok(out)
 }
 
-/// Writes what `input` stands for and returns how much that is; `None` if it is damaged or does not fit.
+/// Decompresses into `out` and returns the length, or `None` if the input is corrupt or does not
+/// fit.
 fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
     let mut to = 0;
     while let [control, rest @ ..] = input {
@@ -244,14 +247,15 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
     Some(to)
 }
 
-/// Apart, or the compiler would make this call for the few, too.
+/// Kept out of line, or the compiler would call `memcpy` for short runs too.
 #[inline(never)]
 fn copy_literals(out: &mut [u8], to: usize, literals: &[u8]) -> Option<()> {
     out.get_mut(to..to + literals.len())?.copy_from_slice(literals);
     Some(())
 }
 
-/// Repeats `len` bytes from further back; those behind them are overwritten later.
+/// Copies a back-reference of `len` bytes. May clobber the following bytes, which are overwritten
+/// later.
 #[inline(always)]
 fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
     const SHORT: usize = 2 * WORD;
@@ -263,12 +267,12 @@ fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
     Some(())
 }
 
-/// The same for many bytes, or those that overlap what they make.
+/// Slow path of `copy_back`, for long or overlapping copies.
 #[inline(never)]
 fn repeat(out: &mut [u8], from: usize, mut to: usize, len: usize) -> Option<()> {
     let out = out.get_mut(..to + len)?;
     while to < out.len() {
-        // All between the two places is a whole number of repetitions.
+        // `from..to` always holds a whole number of repetitions.
         let some = (to - from).min(out.len() - to);
         out.copy_within(from..from + some, to);
         to += some;
@@ -283,7 +287,7 @@ mod tests {
 
     fn round_trip(input: &[u8]) -> usize {
         let mut compressor = Compressor::default();
-        // What another string has left does no harm.
+        // Stale table entries from another string are harmless.
         for _ in 0..2 {
             let form = compressor.compressed(input, usize::MAX).unwrap();
             assert_eq!(decompress(&form, input.len()).unwrap(), input);

@@ -1,4 +1,4 @@
-//! What modules leave beside the keys, as far as this server keeps it: definitions of search.
+//! Module auxiliary data that this server supports: search definitions.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -13,15 +13,15 @@ use crate::modules::{
 use crate::output::Output;
 use crate::wire::op;
 
-/// Types whose data are read. Those of others are refused, or passed over.
+/// Module types whose auxiliary data is parsed. Others are rejected or skipped.
 const KNOWN: &[&str] = &["ft_index0", "scdtype00"];
 
-/// Data of a module, with the parts in their order.
+/// A module's auxiliary data, as a sequence of typed parts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ModuleData {
     /// The name of the module's type.
     pub type_name: String,
-    /// The version of its form.
+    /// The encoding version.
     pub version: u64,
     parts: VecDeque<Part>,
 }
@@ -34,12 +34,12 @@ enum Part {
 }
 
 impl ModuleData {
-    /// Data of this type, with no parts yet.
+    /// Creates empty data for this type name and version.
     pub fn new((name, version): (&str, u64)) -> ModuleData {
         ModuleData { type_name: name.to_owned(), version, parts: VecDeque::new() }
     }
 
-    /// Writes them to another snapshot.
+    /// Writes the data to another snapshot.
     pub fn copy_to(&self, writer: &mut crate::Writer) {
         writer.module_data((&self.type_name, self.version), self.type_name == "scdtype00", |out| {
             for part in &self.parts {
@@ -78,26 +78,27 @@ impl ReadParts for ModuleData {
     fn number(&mut self) -> Result<u64, InvalidParts> {
         match self.parts.pop_front() {
             Some(Part::Number(number)) => Ok(number),
-            _ => Err(InvalidParts("data of a module: a number is missing")),
+            _ => Err(InvalidParts("invalid module data: expected an integer")),
         }
     }
 
     fn double(&mut self) -> Result<f64, InvalidParts> {
         match self.parts.pop_front() {
             Some(Part::Double(number)) => Ok(number),
-            _ => Err(InvalidParts("data of a module: a fraction is missing")),
+            _ => Err(InvalidParts("invalid module data: expected a double")),
         }
     }
 
     fn string(&mut self) -> Result<Vec<u8>, InvalidParts> {
         match self.parts.pop_front() {
             Some(Part::String(bytes)) => Ok(bytes),
-            _ => Err(InvalidParts("data of a module: a string is missing")),
+            _ => Err(InvalidParts("invalid module data: expected a string")),
         }
     }
 }
 
-/// Writes data of a module, to be read when all keys have been (`after_keys`) or before.
+/// Writes module auxiliary data. `after_keys` selects whether it is loaded after or before the
+/// keys.
 pub(crate) fn write(
     out: &mut Output,
     (name, version): (&str, u64),
@@ -112,13 +113,13 @@ pub(crate) fn write(
     out.number(END);
 }
 
-/// Reads data behind the number of their type. `None` if they are of a type that is not known here; nothing is read
-/// then.
+/// Reads the auxiliary data that follows a module type ID. Returns `None`, consuming nothing, if
+/// the type is unknown.
 pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
     number: u64,
 ) -> Result<Option<ModuleData>, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("data of a module");
+    const DAMAGED: RdbError = RdbError::Damaged("invalid module data");
     let name = type_name(number);
     if !KNOWN.contains(&name.as_str()) {
         return Ok(None);

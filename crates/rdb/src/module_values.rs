@@ -1,7 +1,7 @@
-//! Values that are of a module's type to Redis: the number of the type, marked parts, the mark of the end.
+//! Values that are module types in Redis: a type ID, tagged parts and an end marker.
 //!
-//! A type that this server has gets a line in [`write`] and one in [`read`]. All others are passed over
-//! here, and the reader decides what becomes of their keys.
+//! Each supported type has a `write_*` function and a branch in [`read`]. Other types are skipped,
+//! and the reader decides how to treat their keys.
 
 use std::io::Read;
 
@@ -44,7 +44,7 @@ pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
     out.number(END);
 }
 
-/// Writes a time series with its kind and key, which is a part of it, too.
+/// Writes a time series with its kind and key. The key is repeated inside the value.
 pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
     begin(out, kind::MODULE_2, key);
     out.number(modules::type_number(Series::TYPE.as_bytes(), Series::VERSION));
@@ -60,7 +60,7 @@ pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], texts: &Suggestion
     out.number(END);
 }
 
-/// Reads a value behind its key.
+/// Reads the module value that follows a key.
 pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Found, RdbError> {
     let number = input.length()?;
     let (name, version) = (modules::type_name(number), modules::type_version(number));

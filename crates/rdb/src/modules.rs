@@ -1,6 +1,6 @@
-//! What modules leave in a stream: parts that say of what kind and how long they are.
+//! The module serialization format: a sequence of self-describing parts.
 //!
-//! A module's type is a number: nine letters of six bits, and a version of ten.
+//! A module type ID packs a nine-character name (six bits each) and a ten-bit version.
 
 use std::io::Read;
 
@@ -10,25 +10,25 @@ use crate::error::RdbError;
 use crate::input::{Input, Length};
 use crate::output::Output;
 
-/// Marks of parts: the end, …
+/// Module opcode: end of value.
 pub(crate) const END: u64 = 0;
-/// … a signed number, …
+/// Module opcode: signed integer.
 pub(crate) const SIGNED: u64 = 1;
-/// … a number, …
+/// Module opcode: unsigned integer.
 pub(crate) const NUMBER: u64 = 2;
-/// … one of four bytes with a fraction, …
+/// Module opcode: `f32`.
 pub(crate) const FLOAT: u64 = 3;
-/// … one of eight, …
+/// Module opcode: `f64`.
 pub(crate) const DOUBLE: u64 = 4;
-/// … a string.
+/// Module opcode: string.
 pub(crate) const STRING: u64 = 5;
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
-/// The number of a module's type.
+/// Encodes a module type ID.
 pub(crate) const fn type_number(name: &[u8], version: u64) -> u64 {
-    assert!(name.len() == 9, "types have names of nine letters");
+    assert!(name.len() == 9, "module type names have nine characters");
     let mut number = 0;
     let mut at = 0;
     while at < name.len() {
@@ -42,7 +42,7 @@ pub(crate) const fn type_number(name: &[u8], version: u64) -> u64 {
     number << VERSION_BITS | version
 }
 
-/// The name in the number of a module's type.
+/// Extracts the name from a module type ID.
 pub(crate) fn type_name(number: u64) -> String {
     let letter = |at: u32| {
         let bits = number >> (VERSION_BITS + 6 * (8 - at)) & 0x3f;
@@ -51,7 +51,7 @@ pub(crate) fn type_name(number: u64) -> String {
     (0..9).map(letter).collect()
 }
 
-/// The version in the number of a module's type.
+/// Extracts the version from a module type ID.
 pub(crate) fn type_version(number: u64) -> u64 {
     number & ((1 << VERSION_BITS) - 1)
 }
@@ -62,7 +62,7 @@ impl From<InvalidParts> for RdbError {
     }
 }
 
-/// Writes the parts of a value, each behind its mark.
+/// Writes a value's parts, each prefixed by its opcode.
 pub(crate) struct PartWriter<'o>(pub(crate) &'o mut Output);
 
 impl WriteParts for PartWriter<'_> {
@@ -87,10 +87,14 @@ pub(crate) struct PartReader<'i, R>(pub(crate) &'i mut Input<R>);
 
 impl<R: Read> PartReader<'_, R> {
     fn mark(&mut self, mark: u64) -> Result<(), RdbError> {
-        if self.0.length()? == mark { Ok(()) } else { Err(RdbError::Damaged("data of a module")) }
+        if self.0.length()? == mark {
+            Ok(())
+        } else {
+            Err(RdbError::Damaged("invalid module data"))
+        }
     }
 
-    /// Makes sure that no part is left.
+    /// Consumes the end marker, failing if any part remains.
     pub(crate) fn end(mut self) -> Result<(), RdbError> {
         self.mark(END)
     }
@@ -115,8 +119,8 @@ impl<R: Read> ReadParts for PartReader<'_, R> {
     }
 }
 
-/// Passes over the parts of something, up to its end. Whether they say anything: modules that have
-/// nothing to keep write that there are 0 of it.
+/// Skips parts through the end marker. Returns whether any was nonzero or non-empty: modules
+/// without data write a count of 0.
 pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
     let mut says_something = false;
     loop {
@@ -126,16 +130,16 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
             Length::Plain(FLOAT) => input.array::<4>()? != [0; 4],
             Length::Plain(DOUBLE) => input.array::<8>()? != [0; 8],
             Length::Plain(STRING) => !input.string()?.is_empty(),
-            _ => return Err(RdbError::Damaged("data of a module")),
+            _ => return Err(RdbError::Damaged("invalid module data")),
         }
     }
 }
 
-/// Passes over what a module has left beside the keys: when that was written (before or after them),
-/// and its parts. Whether they say anything.
+/// Skips module auxiliary data: its `when` field (before or after the keys) and its parts. Returns
+/// whether it had any content.
 pub(crate) fn skip_aux<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
     if input.length()? != NUMBER {
-        return Err(RdbError::Damaged("data of a module"));
+        return Err(RdbError::Damaged("invalid module data"));
     }
     let _when = input.length()?;
     skip_parts(input)

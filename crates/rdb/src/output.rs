@@ -1,4 +1,4 @@
-//! Lengths, strings and numbers in the form of an RDB stream.
+//! Encoding of RDB primitives: lengths, strings and numbers.
 
 use std::ops::Range;
 
@@ -10,16 +10,16 @@ use crate::writer::Dialect;
 /// Strings of at most this many bytes are not worth compressing.
 const COMPRESS_ABOVE_BYTES: usize = 20;
 
-/// A buffer that takes the elements of the format.
+/// An output buffer for RDB primitives.
 pub(crate) struct Output {
     pub(crate) bytes: Vec<u8>,
-    /// Made with the first string that is worth compressing.
+    /// Created on first use.
     compressor: Option<Compressor>,
     compress: Compress,
-    /// Strings that may become shorter when they join another output: where their length stands, and where they do.
+    /// Strings awaiting deferred compression: the offset of each length prefix, and the data range.
     long: Vec<(usize, Range<usize>)>,
     pub(crate) dialect: Dialect,
-    /// Whether keys stand between the kinds of values and the values, as in a stream.
+    /// Whether a key follows each type byte, as in an RDB stream but not in `DUMP`.
     pub(crate) has_keys: bool,
 }
 
@@ -36,14 +36,14 @@ impl Default for Output {
     }
 }
 
-/// Whether long strings are made smaller.
+/// When to compress long strings.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compress {
     #[default]
     Never,
     /// As they are written.
     Immediately,
-    /// When they join another output: somebody waits for this one.
+    /// When appended to another output, because writing this one blocks other work.
     Deferred,
 }
 
@@ -53,13 +53,14 @@ impl Output {
         Output { compress, ..Output::default() }
     }
 
-    /// One that is to join another, which compresses if this is said to.
+    /// Creates an output to be appended to another. Compression, if enabled, is deferred until
+    /// then.
     pub(crate) fn to_join(compress: bool) -> Self {
         let compress = if compress { Compress::Deferred } else { Compress::Never };
         Output { compress, ..Output::default() }
     }
 
-    /// An empty one of the same form.
+    /// Creates an empty output with the same compression and dialect.
     pub(crate) fn empty(&self) -> Self {
         Output { compress: self.compress, dialect: self.dialect, ..Output::default() }
     }
@@ -97,14 +98,14 @@ impl Output {
         }
     }
 
-    /// A number in the form of a length.
+    /// Writes a number in length encoding.
     pub(crate) fn number(&mut self, number: u64) {
         self.length(usize::try_from(number).expect("lengths have 64 bits"));
     }
 
-    /// A string: as a number if it reads as one of 32 bits, compressed if that helps.
+    /// Writes a string: as an integer if it parses as an `i32`, or compressed if that saves space.
     pub(crate) fn string(&mut self, bytes: &[u8]) {
-        // The longest number of 32 bits has eleven characters.
+        // An `i32` has at most eleven characters.
         if bytes.len() <= 11
             && let Some(number) =
                 Item::of(bytes).as_int().and_then(|number| i32::try_from(number).ok())
@@ -124,7 +125,7 @@ impl Output {
         }
     }
 
-    /// Moves what another has to the end of this.
+    /// Drains `other` into this output, applying deferred compression.
     pub(crate) fn append(&mut self, other: &mut Output) {
         let mut copied = 0;
         for (at, text) in other.long.drain(..) {
@@ -136,7 +137,7 @@ impl Output {
         other.bytes.clear();
     }
 
-    /// The decimal form of a number, as a string.
+    /// Writes an integer as a string value.
     pub(crate) fn int(&mut self, number: i64) {
         match i32::try_from(number) {
             Ok(number) => self.short_int(number),
@@ -163,7 +164,7 @@ impl Output {
     fn compressed(&mut self, bytes: &[u8]) -> bool {
         let compressor = self.compressor.get_or_insert_default();
         let Some(form) = compressor.compressed(bytes, bytes.len() - 4) else { return false };
-        // The lengths go before the form, but are known after it.
+        // The lengths precede the data but are only known after compressing.
         self.byte(0xc3);
         self.length(form.len());
         self.length(bytes.len());
@@ -174,7 +175,7 @@ impl Output {
         true
     }
 
-    /// An element of a collection.
+    /// Writes a collection element.
     pub(crate) fn item(&mut self, item: Item<'_>) {
         match item {
             Item::Int(number) => self.int(number),

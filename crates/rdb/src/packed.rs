@@ -1,7 +1,7 @@
-//! The packed forms in which older Redis versions stored small collections: ziplist, zipmap.
+//! Decoders for Redis's legacy small-collection encodings: ziplist and zipmap.
 //!
-//! Each decoder checks every step against the end of its bytes and reports damage; none trusts a
-//! count in a header. The forms of today, listpack and intset, are the keyspace's own.
+//! The decoders bounds-check every read and never trust header counts. The current encodings,
+//! listpack and intset, are implemented in the keyspace crate.
 
 use slotward_keyspace::Item;
 
@@ -31,9 +31,9 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The elements of a ziplist, the form before listpacks (Redis before 7).
+/// Decodes a ziplist, the predecessor of the listpack (before Redis 7).
 pub(crate) fn ziplist(bytes: &[u8]) -> Result<Vec<Item<'_>>, RdbError> {
-    ziplist_elements(bytes).ok_or(RdbError::Damaged("a ziplist"))
+    ziplist_elements(bytes).ok_or(RdbError::Damaged("invalid ziplist"))
 }
 
 fn ziplist_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
@@ -77,14 +77,14 @@ fn ziplist_element<'a>(cursor: &mut Cursor<'a>) -> Option<Item<'a>> {
     })
 }
 
-/// The fields and values, in turn, of a zipmap (small hashes before Redis 2.6).
+/// Decodes a zipmap (small hashes before Redis 2.6) into alternating fields and values.
 pub(crate) fn zipmap(bytes: &[u8]) -> Result<Vec<Item<'_>>, RdbError> {
-    zipmap_elements(bytes).ok_or(RdbError::Damaged("a zipmap"))
+    zipmap_elements(bytes).ok_or(RdbError::Damaged("invalid zipmap"))
 }
 
 fn zipmap_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
     let mut cursor = Cursor(bytes);
-    cursor.byte()?; // How many fields; 254 for many, so of no use.
+    cursor.byte()?; // Field count; unused because it saturates at 254.
     let mut elements = Vec::new();
     while cursor.0.first()? != &0xff {
         let len = zipmap_length(&mut cursor)?;

@@ -1,4 +1,5 @@
-//! Reading a stream with several threads: one finds parts of whole entries, others read them.
+//! Parallel loading: one thread splits the stream into batches of whole entries, and others decode
+//! them.
 
 use std::io::Read;
 
@@ -9,32 +10,32 @@ use crate::input::{Input, ReadLimits};
 use crate::reader::{Event, Reader};
 use crate::skip;
 
-/// How many bytes make a part, more or less.
+/// Approximate batch size.
 const PART_BYTES: usize = 256 << 10;
-/// An entry with more bytes is read as it arrives, so that it is not in memory twice.
+/// Larger entries are decoded as they arrive, so that they are not in memory twice.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 
-/// Whole entries, not read yet. They are in the database that the stream was in before them.
+/// A batch of whole, undecoded entries. They belong to the most recently selected database.
 #[derive(Debug)]
 pub struct Entries {
     bytes: Vec<u8>,
     version: u32,
-    /// Where they begin in the stream.
+    /// Stream offset of the batch.
     position: u64,
     passes_modules: bool,
 }
 
-/// What comes next in a stream.
+/// The next item from a stream that is being split.
 #[derive(Debug)]
 pub enum Part {
-    /// Entries for [`Entries::into_reader`].
+    /// Entries for [`RawEntries::into_reader`].
     Entries(Entries),
-    /// Anything else, or an entry that is too large to be put off.
+    /// Any other event, or an entry too large to defer.
     Event(Event),
 }
 
 impl Entries {
-    /// Reads them: gives entries, and [`Event::End`] behind the last.
+    /// Returns a reader that yields the entries, then [`Event::End`].
     pub fn into_reader(
         self,
         limits: &EncodingLimits,
@@ -47,10 +48,10 @@ impl Entries {
 }
 
 impl<R: Read> Reader<'_, R> {
-    /// What comes next, entries by the part.
+    /// Returns the next batch of undecoded entries, or the next event.
     ///
     /// # Errors
-    /// As [`Reader::next_event`]. Damage inside of entries is found when they are read.
+    /// As for [`Reader::next_event`]. Corruption inside a batch is detected when it is decoded.
     pub fn next_part(&mut self) -> Result<Part, RdbError> {
         let version = self.version()?;
         while self.input.buffered().len() < PART_BYTES && self.input.read_more(PART_BYTES)? {}

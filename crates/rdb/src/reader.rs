@@ -15,68 +15,68 @@ use crate::wire::{
     VERSION_WITH_CHECKSUM, is_known, kind_in, op,
 };
 
-/// What comes next in a stream.
+/// An item decoded from a stream.
 #[derive(Debug)]
 pub enum Event {
-    /// Something about the stream as a whole, such as who wrote it.
+    /// An auxiliary metadata field, such as the server version.
     Aux {
-        /// Its name.
+        /// The field's name.
         name: Vec<u8>,
-        /// Its value.
+        /// The field's value.
         value: Vec<u8>,
     },
-    /// What follows is in this database.
+    /// Selects the database for the following entries.
     Select(u64),
-    /// How many keys follow in this database, roughly; to be taken as a hint.
+    /// A size hint for the current database.
     Resize {
-        /// Keys.
+        /// Number of keys.
         keys: u64,
-        /// Those of them that end.
+        /// Number of keys with a TTL.
         volatile: u64,
     },
     /// A key.
     Entry(Entry),
-    /// A key that cannot be kept.
+    /// A key that cannot be loaded.
     Skipped {
         /// The key.
         key: Vec<u8>,
-        /// The module's type that its value is of, for [`Reader::passing_modules`]. Without one, it is a
-        /// collection without elements: versions with a mistake in them have left such behind.
+        /// The value's module type, with [`Reader::skipping_modules`]. `None` for an empty
+        /// collection, which some buggy versions wrote.
         module: Option<String>,
     },
-    /// What a module has left beside the values of keys, if this server keeps it.
+    /// Supported module auxiliary data.
     ModuleData(ModuleData),
-    /// What the module with this type has left beside the values of keys, for [`Reader::passing_modules`].
+    /// The type name of unsupported module auxiliary data, with [`Reader::skipping_modules`].
     PassedData(String),
-    /// A library of functions, as text.
+    /// A function library's source code.
     Function(Vec<u8>),
-    /// The stream is complete and its checksum right.
+    /// The stream is complete and its checksum is valid.
     End,
 }
 
-/// A key with what it holds.
+/// A decoded key and value.
 #[derive(Debug)]
 pub struct Entry {
     /// The key.
     pub key: Vec<u8>,
-    /// What it holds.
+    /// The value.
     pub value: Value,
-    /// When it ends, if it does.
+    /// The expiry time, if any.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// Reads a stream of any version that is known.
+/// Reads a stream of any supported version.
 ///
-/// Reads ahead of what it has returned; after [`Event::End`] use [`Reader::into_rest`] to get at the
-/// bytes that are not part of the stream.
+/// Reads ahead. After [`Event::End`], use [`Reader::into_rest`] to recover the bytes that follow
+/// the stream.
 pub struct Reader<'l, R> {
     pub(crate) input: Input<R>,
     pub(crate) limits: &'l EncodingLimits,
     /// The stream's version, once its first bytes were read.
     pub(crate) version: Option<u32>,
-    /// Whether it ends where its bytes end, being a part of a stream.
+    /// Whether this reads a batch of entries, which has no end marker.
     pub(crate) is_part: bool,
-    /// Whether what only modules can read is told and passed over, instead of being an error.
+    /// Whether unsupported module data is reported and skipped instead of causing an error.
     pub(crate) passes_modules: bool,
 }
 
@@ -87,14 +87,14 @@ impl<'l, R: Read> Reader<'l, R> {
         Reader { input, limits, version: None, is_part: false, passes_modules: false }
     }
 
-    /// Tells of what only modules can read, and goes on behind it. Without this it ends the reading: a data
-    /// set without it is not the one that was written.
+    /// Reports and skips unsupported module data. By default it is an error, because the loaded
+    /// data set would be incomplete.
     pub fn passing_modules(mut self) -> Self {
         self.passes_modules = true;
         self
     }
 
-    /// How many bytes of the stream were read before what comes next, or before what is wrong with it.
+    /// Stream offset of the next event, or of the error after a failure.
     pub fn position(&self) -> u64 {
         self.input.position()
     }
@@ -102,7 +102,7 @@ impl<'l, R: Read> Reader<'l, R> {
     /// The stream's version.
     ///
     /// # Errors
-    /// When it does not begin as a stream of a known version.
+    /// If the magic bytes or the version are invalid.
     pub fn version(&mut self) -> Result<u32, RdbError> {
         Ok(match self.version {
             Some(version) => version,
@@ -110,16 +110,16 @@ impl<'l, R: Read> Reader<'l, R> {
         })
     }
 
-    /// The source, and what was read from it beyond the stream's end.
+    /// Returns the source and any bytes read past the end of the stream.
     pub fn into_rest(self) -> (R, Vec<u8>) {
         self.input.into_rest()
     }
 
-    /// What comes next.
+    /// Reads the next event.
     ///
     /// # Errors
-    /// When the stream is damaged, incomplete or holds what is not supported. It cannot be read any
-    /// further then.
+    /// If the stream is corrupt, truncated or has unsupported content. Reading cannot continue
+    /// afterwards.
     pub fn next_event(&mut self) -> Result<Event, RdbError> {
         let version = self.version()?;
         self.read_event(version).map_err(|error| match error {
@@ -161,7 +161,7 @@ impl<'l, R: Read> Reader<'l, R> {
                     }
                 }
                 op::KEY_DATA => {
-                    return Err(RdbError::Unsupported("slots that were being moved to its writer"));
+                    return Err(RdbError::Unsupported("an unfinished slot import"));
                 }
                 op::SLOT_INFO => {
                     for _ in 0..3 {
@@ -177,7 +177,9 @@ impl<'l, R: Read> Reader<'l, R> {
                 }
                 op::FUNCTION => return Ok(Event::Function(input.string()?)),
                 op::FUNCTION_PREVIEW => {
-                    return Err(RdbError::Unsupported("functions of a preview of Redis 7"));
+                    return Err(RdbError::Unsupported(
+                        "functions in the pre-release Redis 7 format",
+                    ));
                 }
                 op::MODULE_AUX => {
                     let number = input.length()?;
@@ -203,7 +205,7 @@ impl<'l, R: Read> Reader<'l, R> {
         }
     }
 
-    /// Reads a key behind the kind of its value.
+    /// Reads the key and value that follow a type byte.
     fn read_entry(
         &mut self,
         version: u32,

@@ -1,13 +1,13 @@
-//! Finding where entries end without reading them, so that others can read them meanwhile.
+//! Finds entry boundaries without decoding, so that other threads can decode the entries.
 //!
-//! **Invariant:** an entry ends here where it ends for the reader. What cannot be passed over, because
-//! it is incomplete, damaged or no entry, is left to the reader, which knows what to say.
+//! **Invariant:** the boundaries match the reader's. Anything incomplete, corrupt or not an entry
+//! is left to the reader, which handles it or reports the error.
 
 use crate::modules::{DOUBLE, END, FLOAT, NUMBER, SIGNED, STRING};
 use crate::wire::{kind, kind_in, op};
 
-/// How many bytes of whole entries `bytes` begins with; stops behind the first that reaches `enough`. And
-/// whether with more bytes there might be more of them.
+/// Returns the length of the leading whole entries, stopping once it reaches `target_len`, and
+/// whether more input could yield more entries.
 pub(crate) fn entries(bytes: &[u8], version: u32, enough: usize) -> (usize, bool) {
     let mut cursor = Cursor { bytes, at: 0, for_reader: false };
     let mut end = 0;
@@ -20,20 +20,20 @@ pub(crate) fn entries(bytes: &[u8], version: u32, enough: usize) -> (usize, bool
 struct Cursor<'b> {
     bytes: &'b [u8],
     at: usize,
-    /// Whether it came to something that only the reader knows.
+    /// Whether the cursor hit something that only the reader can handle.
     for_reader: bool,
 }
 
-/// Whether values of this kind are passed over here. The others are rare, and what is no kind of value
-/// ends a part.
+/// Whether this value type can be skipped here. Other types are rare; they and opcodes end the
+/// batch.
 fn is_known(value_kind: u8) -> bool {
     value_kind <= kind::HASH_EXPIRING_LISTPACK || value_kind == kind::HASH_VALKEY
 }
 
-/// What stands where a length is expected.
+/// A decoded length field.
 enum Length {
     Plain(u64),
-    /// So many bytes of a special string.
+    /// Byte length of a specially encoded string.
     Special(u64),
 }
 
@@ -100,7 +100,7 @@ impl Cursor<'_> {
         (0..count).try_for_each(|_| self.string())
     }
 
-    /// A key with what stands before it, and its value.
+    /// Skips one entry: its prefix opcodes, key and value.
     #[inline]
     fn entry(&mut self, version: u32) -> Option<()> {
         loop {

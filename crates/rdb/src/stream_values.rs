@@ -1,7 +1,7 @@
 //! Values of the stream type in an RDB stream.
 //!
-//! Written in the form of Redis 7.0, which every server since loads. It has no place for the moment
-//! at which a consumer last got an entry, so that is taken from when it last asked.
+//! Written in the Redis 7.0 format, which all later servers load. It lacks a consumer's active
+//! time, so the seen time is used on load.
 
 use std::io::Read;
 
@@ -14,11 +14,11 @@ use crate::output::Output;
 use crate::values::write_pack;
 use crate::wire::kind;
 
-const DAMAGED: RdbError = RdbError::Damaged("a stream");
-/// Stands for a number of entries read that is not known.
+const DAMAGED: RdbError = RdbError::Damaged("invalid stream value");
+/// Encodes an unknown `entries_read`.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Writes a stream behind its kind and key.
+/// Writes a stream's body, which follows the type byte and key.
 pub(crate) fn write(out: &mut Output, stream: &Stream) {
     let log = stream.log();
     let blocks = log.blocks();
@@ -64,7 +64,7 @@ fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup) {
     }
 }
 
-/// Reads a stream of any form. Each is the one before and something more.
+/// Reads a stream in any format version. Each version extends the previous one.
 pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stream, RdbError> {
     let mut stream = Stream::new();
     let log = stream.log_mut();
@@ -81,7 +81,7 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
     }
     log.set_told_len(length);
     if value_kind == kind::STREAM {
-        // Before Redis 7.0 nothing was remembered: what is there is all that ever was.
+        // These counters did not exist before Redis 7.0, so assume that nothing was deleted.
         log.set_counters(last_id, length, StreamId::MIN);
     } else {
         let _first = read_id(input)?;
@@ -97,8 +97,8 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
     Ok(stream)
 }
 
-/// Passes over the names under which producers added entries: what they protect from, an entry added
-/// twice, ends with the connection that is broken by the loading.
+/// Skips the producers' idempotency IDs. They are discarded on the assumption that retries do not
+/// outlive the connection, which loading breaks.
 fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
     let (_duration, _names_max) = (input.length()?, input.length()?);
     for _ in 0..input.length()? {
@@ -151,7 +151,7 @@ fn read_group<R: Read>(
         }
         for _ in 0..input.length()? {
             let id = StreamId::from_bytes(input.array()?);
-            // One consumer has an entry, and the group knows when it got it.
+            // Each entry must be in the group's PEL and have only one owner.
             let pending = *group.pending(id).ok_or(DAMAGED)?;
             if group.owner(&pending).is_some() {
                 return Err(DAMAGED);
@@ -160,7 +160,7 @@ fn read_group<R: Read>(
         }
     }
     if value_kind == kind::STREAM_5 {
-        // They are pending already, with nobody.
+        // Released entries are already in the PEL, without an owner.
         for _ in 0..input.length()? {
             group.pending(StreamId::from_bytes(input.array()?)).ok_or(DAMAGED)?;
         }

@@ -1,9 +1,8 @@
-//! Values in the forms of an RDB stream.
+//! RDB encoding and decoding of values.
 //!
-//! Written in forms that Redis 7.0 reads, but for arrays, which only 8.8 knows: small collections as
-//! the packed sequence that they are in memory, except small sets of strings, whose packed form is
-//! younger. Read in every form that any
-//! version wrote.
+//! Writes formats that Redis 7.0 can read, except for arrays (8.8) and hash field TTLs. Small
+//! collections keep their packed encoding, except string sets, whose listpack format is newer.
+//! Reads the formats of all versions.
 
 use std::io::Read;
 
@@ -25,7 +24,7 @@ use crate::packed::{ziplist, zipmap};
 use crate::stream_values;
 use crate::wire::kind;
 
-/// A piece of a list with one element of more bytes than this is written as that element.
+/// A single-element list node above this size is written as a plain node.
 const PLAIN_ABOVE_BYTES: usize = 8 << 10;
 
 /// Writes a key and its value, its kind first.
@@ -77,7 +76,7 @@ fn write_list(out: &mut Output, list: &List) {
     }
 }
 
-/// Writes the piece of a list that begins at `index`; gives how many elements it has.
+/// Writes the list node that starts at element `index` and returns its element count.
 pub(crate) fn write_list_node(
     out: &mut Output,
     list: &List,
@@ -86,7 +85,7 @@ pub(crate) fn write_list_node(
 ) -> usize {
     if node.count() == 1 && node.listpack_len() > PLAIN_ABOVE_BYTES {
         out.length(kind::NODE_PLAIN as usize);
-        let element = list.get(index).expect("a piece's elements are the list's");
+        let element = list.get(index).expect("node index is in range");
         element.with_bytes(|bytes| out.string(bytes));
     } else {
         out.length(kind::NODE_PACKED as usize);
@@ -144,13 +143,13 @@ fn write_zset(out: &mut Output, key: &[u8], zset: &SortedSet) {
     }
 }
 
-/// What stood where a value was expected.
+/// The result of decoding a value.
 pub(crate) enum Found {
     /// A value.
     Value(Value),
-    /// A collection without elements, which is no value.
+    /// An empty collection, which is not a valid value.
     Empty,
-    /// A value of a module's type, by the type's name.
+    /// A value of an unsupported module type, with the type's name.
     Module(String),
 }
 
@@ -201,17 +200,17 @@ pub(crate) fn read_value<R: Read>(
         }
         kind::MODULE_2 => return module_values::read(input),
         kind::MODULE => {
-            // Of old, without marks that tell where it ends.
+            // The legacy module format has no opcodes, so the value cannot be skipped.
             let module = modules::type_name(input.length()?);
             return Err(RdbError::ModuleValue { key: String::new(), module });
         }
-        _ => return Err(RdbError::Damaged("the kind of a value")),
+        _ => return Err(RdbError::Damaged("invalid value type")),
     };
     Ok(value.map_or(Found::Empty, Found::Value))
 }
 
 fn pack(bytes: Vec<u8>) -> Result<Pack, RdbError> {
-    Pack::from_untrusted(&bytes).map_err(|_| RdbError::Damaged("a listpack"))
+    Pack::from_untrusted(&bytes).map_err(|_| RdbError::Damaged("invalid listpack"))
 }
 
 fn read_list<R: Read>(
@@ -238,8 +237,8 @@ fn read_list<R: Read>(
                     kind::NODE_PLAIN => list.push_back(&input.string()?, limits),
                     kind::NODE_PACKED => list
                         .append_listpack(&input.string()?, limits)
-                        .map_err(|_| RdbError::Damaged("a listpack"))?,
-                    _ => return Err(RdbError::Damaged("a piece of a list")),
+                        .map_err(|_| RdbError::Damaged("invalid listpack"))?,
+                    _ => return Err(RdbError::Damaged("invalid quicklist node")),
                 }
             }
         }
@@ -259,7 +258,7 @@ fn read_hash<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Hash, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("a hash");
+    const DAMAGED: RdbError = RdbError::Damaged("invalid hash");
     let mut hash = Hash::new();
     match value_kind {
         kind::HASH => {
@@ -284,7 +283,8 @@ fn read_hash<R: Read>(
             }
         }
         kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => {
-            // Since the final form ends are counted from the earliest, which is 1.
+            // The released format stores `time - earliest + 1`; the pre-release one stores absolute
+            // times.
             let base = match value_kind {
                 kind::HASH_EXPIRING => i64::from_le_bytes(input.array()?).checked_sub(1),
                 _ => Some(0),
@@ -321,7 +321,7 @@ fn read_hash<R: Read>(
     Ok(hash)
 }
 
-/// Adds a field that may end. What ends before 1970 is no end that a client could have set.
+/// Adds a field with an optional expiry time. Rejects negative times, which no client can set.
 fn add_field(
     hash: &mut Hash,
     field: &[u8],
@@ -331,7 +331,7 @@ fn add_field(
 ) -> Result<(), RdbError> {
     let is_new = hash.insert(field, value, limits);
     if !is_new || at.is_some_and(|at| at < 0) {
-        return Err(RdbError::Damaged("a hash"));
+        return Err(RdbError::Damaged("invalid hash"));
     }
     if at.is_some() {
         hash.set_field_expiry(field, at.map(UnixMillis));
@@ -340,7 +340,7 @@ fn add_field(
 }
 
 fn fill_hash(hash: &mut Hash, items: &[Item<'_>], limits: &EncodingLimits) -> Result<(), RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("a hash");
+    const DAMAGED: RdbError = RdbError::Damaged("invalid hash");
     let (pairs, []) = items.as_chunks::<2>() else { return Err(DAMAGED) };
     for [field, value] in pairs {
         let is_new = field.with_bytes(|field| value.with_bytes(|v| hash.insert(field, v, limits)));
@@ -356,7 +356,7 @@ fn read_set<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Set, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("a set");
+    const DAMAGED: RdbError = RdbError::Damaged("invalid set");
     match value_kind {
         kind::SET_INTSET => {
             let ints = IntSet::from_untrusted(&input.string()?).map_err(|_| DAMAGED)?;
@@ -383,7 +383,7 @@ fn read_zset<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<SortedSet, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("a sorted set");
+    const DAMAGED: RdbError = RdbError::Damaged("invalid sorted set");
     let mut zset = SortedSet::new();
     let mut add = |member: &[u8], score: f64| {
         let is_new = !score.is_nan() && zset.insert(member, score, limits).is_none();

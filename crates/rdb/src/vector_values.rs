@@ -1,16 +1,16 @@
 //! Values of the vector set type in an RDB stream.
 //!
-//! To Redis they are values of a module, of the type called `vectorset`.
+//! In Redis, they have the module type `vectorset`.
 //!
 //! ```text
 //! dimensions  elements  M << 8 | quantization  flags (1 projected, 2 attributes)
 //! [dimensions before the projection  its matrix]
 //! element: name  [attributes]  vector  count of numbers that follow:
-//!   id  1 << 24 | level  {links  most links  {id} worst distance << 32 | worst index} for each layer
+//!   id  1 << 24 | level  {links  max links  {id} worst distance << 32 | worst index} for each layer
 //!   range << 32 | norm
 //! ```
 //!
-//! Elements are written in their order here and so read back, which keeps the set as it is.
+//! Elements are written and read in index order, so the set round-trips exactly.
 
 use slotward_keyspace::{
     Projection, Quantization, StoredVector, VectorSet, VectorSetLoader, VectorShape,
@@ -20,13 +20,13 @@ use slotward_types::{ReadParts, WriteParts};
 use crate::error::RdbError;
 use crate::modules;
 
-const DAMAGED: RdbError = RdbError::Damaged("a vector set");
-/// The name of the module's type, nine letters of six bits, and a version of ten bits.
+const DAMAGED: RdbError = RdbError::Damaged("invalid vector set");
+/// The module type ID.
 pub(crate) const TYPE: u64 = modules::type_number(b"vectorset", 0);
 
 const PROJECTED: u64 = 1;
 const WITH_ATTRIBUTES: u64 = 2;
-/// Stands above the level of a node.
+/// Node format version, stored above the level bits.
 const NODE_VERSION: u64 = 1 << 24;
 const LEVEL_MASK: u64 = NODE_VERSION - 1;
 
@@ -45,7 +45,7 @@ pub(crate) fn write(out: &mut impl WriteParts, set: &VectorSet) {
         out.number(projection.input_dim() as u64);
         out.string(&projection.to_bytes());
     }
-    // Numbered so that the highest is how many there have been.
+    // Assign IDs so that the highest equals the total number of inserts.
     let first = set.added() - set.len() as u64 + 1;
     for element in 0..set.len() as u32 {
         out.string(set.name(element));
@@ -124,7 +124,7 @@ fn read_element<R: ReadParts<Error = RdbError>>(
     let attributes = if with_attributes { Some(input.string()?) } else { None };
     let code = input.string()?;
     let mut left = input.number()?;
-    // The numbers have to be as many as was said.
+    // The actual count must match the declared count.
     let mut next = || {
         left = left.checked_sub(1).ok_or(DAMAGED)?;
         input.number()

@@ -1,41 +1,42 @@
-//! The numbers of the format: operations between entries, and kinds of values.
+//! RDB format constants: versions, opcodes and value types.
 
-/// First bytes of every stream, before four digits of version.
+/// Magic bytes, followed by a four-digit version.
 pub(crate) const MAGIC: &[u8; 5] = b"REDIS";
-/// The same in streams of Valkey from 9.0 on, before three digits.
+/// Magic bytes of Valkey 9.0 and later, followed by a three-digit version.
 pub(crate) const MAGIC_VALKEY: &[u8; 6] = b"VALKEY";
-/// First bytes of a stream that is compressed as a whole, as Valkey does it from 9.2 on.
+/// Magic bytes of whole-stream compression (Valkey 9.2 and later).
 pub(crate) const MAGIC_COMPRESSED: &[u8; 3] = b"VCS";
-/// What we write: all that Redis 7.0 knows, so that it loads in every server since.
+/// The version written by default: that of Redis 7.0, which all later servers load.
 pub(crate) const VERSION_WRITTEN: u32 = 10;
-/// The first version of Redis's that has hashes whose fields end.
+/// The first Redis RDB version with hash field TTLs.
 pub(crate) const VERSION_WITH_FIELD_TTL: u32 = 12;
 /// From this version on the stream ends with a checksum.
 pub(crate) const VERSION_WITH_CHECKSUM: u32 = 5;
-/// Newest version that any server writes (Valkey numbers from 80). A version adds to the one before it, so
-/// streams of versions that are not known are read as long as they hold nothing new.
+/// Highest version accepted (Valkey's start at 80). Versions are additive, so an unknown version
+/// loads as long as it uses no new features.
 pub(crate) const VERSION_READ_MAX: u32 = 99;
-/// Newest version of Redis's that is known whole, and…
+/// Newest fully supported Redis RDB version.
 const VERSION_KNOWN_MAX: u32 = 14;
-/// …of Valkey's.
+/// Newest fully supported Valkey RDB version.
 const VERSION_KNOWN_MAX_VALKEY: u32 = 80;
 
-/// Versions from this on are Valkey's.
+/// The first Valkey-specific version.
 pub(crate) const VERSION_VALKEY_MIN: u32 = 80;
 
-/// Whether all that a stream of this version may hold is known.
+/// Whether this version is fully supported.
 pub(crate) fn is_known(version: u32) -> bool {
     version <= VERSION_KNOWN_MAX
         || (VERSION_VALKEY_MIN..=VERSION_KNOWN_MAX_VALKEY).contains(&version)
 }
 
-/// The kind of value that a byte means in a stream of this version; `None` if it means none that is known.
-/// The families went separate ways after `STREAM_3`.
+/// Maps a type byte to a value kind for this version, or `None` if unknown. Redis and Valkey
+/// diverge after `STREAM_3`.
 pub(crate) fn kind_in(version: u32, byte: u8) -> Option<u8> {
     match byte {
         ..=kind::STREAM_3 => Some(byte),
         kind::HASH_EXPIRING_OLD if version >= VERSION_VALKEY_MIN => Some(kind::HASH_VALKEY),
-        // Valkey has no arrays, and no use for their number in this version. We write them in its dialect, too.
+        // Valkey has no arrays and leaves this type byte unused in this version, so we also write
+        // it in that dialect.
         kind::ARRAY if version == VERSION_VALKEY_MIN => Some(byte),
         _ if version >= VERSION_VALKEY_MIN => None,
         kind::HASH_EXPIRING_OLD..=kind::ARRAY => Some(byte),
@@ -44,10 +45,10 @@ pub(crate) fn kind_in(version: u32, byte: u8) -> Option<u8> {
 }
 
 pub(crate) mod op {
-    //! What may stand where a kind of value is expected.
-    /// From here on there are only operations.
+    //! Opcodes, which appear in place of a type byte.
+    /// The lowest opcode.
     pub(crate) const FIRST: u8 = 240;
-    /// What modules keep with a key (Redis from 8.6 on).
+    /// Per-key module metadata (Redis 8.6 and later).
     pub(crate) const KEY_DATA: u8 = 243;
     pub(crate) const SLOT_INFO: u8 = 244;
     pub(crate) const FUNCTION: u8 = 245;
@@ -64,7 +65,7 @@ pub(crate) mod op {
 }
 
 pub(crate) mod kind {
-    //! How a value is written.
+    //! Value type bytes.
     pub(crate) const STRING: u8 = 0;
     pub(crate) const LIST: u8 = 1;
     pub(crate) const SET: u8 = 2;
@@ -91,9 +92,9 @@ pub(crate) mod kind {
     pub(crate) const HASH_EXPIRING_LISTPACK_OLD: u8 = 23;
     pub(crate) const HASH_EXPIRING: u8 = 24;
     pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
-    /// A stream that remembers the names of its producers' entries, from Redis 8.6 on.
+    /// A stream with idempotent producer state (Redis 8.6 and later).
     pub(crate) const STREAM_4: u8 = 26;
-    /// One whose groups list the entries that consumers gave back, from Redis 8.8 on.
+    /// A stream whose groups list entries released by `XNACK` (Redis 8.8 and later).
     pub(crate) const STREAM_5: u8 = 27;
     /// A sparse array, from Redis 8.8 on.
     pub(crate) const ARRAY: u8 = 28;

@@ -11,38 +11,38 @@ use crate::wire::{
     MAGIC, MAGIC_VALKEY, VERSION_VALKEY_MIN, VERSION_WITH_FIELD_TTL, VERSION_WRITTEN, op,
 };
 
-/// Pieces of more bytes are likely to be followed by such.
+/// After a chunk above this size, the next buffer is preallocated to match.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What a stream says about itself before its entries.
+/// The auxiliary fields written before a stream's entries.
 #[derive(Debug, Clone, Default)]
 pub struct Preamble {
-    /// The version that we announce ourselves as.
+    /// The advertised Redis version.
     pub redis_version: String,
-    /// When it was begun.
+    /// Creation time.
     pub created_at: UnixMillis,
-    /// Memory that the data occupies here.
+    /// Memory used by the data set.
     pub memory_bytes: u64,
-    /// Where the replication stream goes on after it, if it goes on.
+    /// The replication position of the snapshot, if any.
     pub stream: Option<StreamAux>,
-    /// Whether a log of commands goes on after it.
+    /// Whether this is an AOF base.
     pub is_log_base: bool,
-    /// More about it, by name; who does not know a name passes over it.
+    /// Additional auxiliary fields. Readers ignore unknown names.
     pub more: Vec<(&'static str, String)>,
 }
 
-/// Where in a replication stream a data set stands.
+/// A data set's position in the replication stream.
 #[derive(Debug, Clone, Copy)]
 pub struct StreamAux {
-    /// The history's name.
+    /// The replication ID.
     pub id: slotward_types::ReplId,
-    /// How many bytes of the history are in the data set.
+    /// The replication offset that the data set includes.
     pub offset: slotward_types::ReplOffset,
-    /// The database that the stream is in there.
+    /// The database selected at that offset.
     pub db: Option<u16>,
 }
 
-/// Whose form a value takes that Redis and Valkey write differently: a hash with fields that end.
+/// Selects the format where Redis and Valkey differ: hashes with field TTLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Dialect {
     /// As Redis since 7.4.
@@ -52,16 +52,16 @@ pub enum Dialect {
     Valkey,
 }
 
-/// How a stream is written.
+/// Options for writing a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Form {
-    /// Make long strings smaller at the price of time (`rdbcompression`).
+    /// Compress long strings with LZF, at a CPU cost (`rdbcompression`).
     pub compress: bool,
     /// End with a checksum (`rdbchecksum`).
     pub checksum: bool,
-    /// Whose form hashes have whose fields end.
+    /// The format for hashes with field TTLs.
     pub dialect: Dialect,
-    /// Whether there may be such hashes: older servers do not take the stream then.
+    /// Whether field TTLs may occur. If so, older servers reject the stream.
     pub field_ttls: bool,
 }
 
@@ -72,7 +72,7 @@ impl Default for Form {
 }
 
 impl Form {
-    /// The first bytes of the stream: the lowest version that holds its content.
+    /// The magic bytes and the lowest version that supports the content.
     fn header(self) -> Vec<u8> {
         let (magic, version) = match (self.field_ttls, self.dialect) {
             (false, _) => (&MAGIC[..], format!("{VERSION_WRITTEN:04}")),
@@ -83,17 +83,17 @@ impl Form {
     }
 }
 
-/// Entries that are made apart from their stream and join it later: [`Writer::append`]. What takes long is done
-/// then.
+/// Entries serialized separately and added to a stream with [`Writer::append`], which also does the
+/// compression.
 pub struct Section {
     out: Output,
-    /// The database that the stream is in behind them.
+    /// The database selected at the end of the section.
     db: Option<DbIndex>,
     entries: u64,
 }
 
 impl Section {
-    /// An empty one.
+    /// Creates an empty section.
     pub fn new(form: Form) -> Section {
         Section::of(Output::to_join(form.compress), form)
     }
@@ -102,13 +102,13 @@ impl Section {
         Section { out: out.with_dialect(form.dialect), db: None, entries: 0 }
     }
 
-    /// Adds one key of the database. Databases may take turns.
+    /// Adds a key. Databases may be interleaved.
     pub fn entry(&mut self, db: DbIndex, entry: &EntryRef<'_>) {
         self.begin_entry(db, entry.expires_at);
         write_value(&mut self.out, entry.key, &entry.value);
     }
 
-    /// Writes what comes before a key.
+    /// Writes the database and expiry opcodes that precede a key.
     fn begin_entry(&mut self, db: DbIndex, expires_at: Option<UnixMillis>) {
         self.select(db);
         if let Some(at) = expires_at {
@@ -125,25 +125,25 @@ impl Section {
         }
     }
 
-    /// What is in it. It is empty afterwards.
+    /// Takes the contents, leaving the section empty.
     #[must_use]
     pub fn take(&mut self) -> Section {
         let empty = Section { out: self.out.empty(), db: None, entries: 0 };
         std::mem::replace(self, empty)
     }
 
-    /// How many bytes it has.
+    /// Size in bytes.
     pub fn len(&self) -> usize {
         self.out.bytes.len()
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the section is empty.
     pub fn is_empty(&self) -> bool {
         self.out.bytes.is_empty()
     }
 }
 
-/// Writes a stream into memory, piece by piece: [`Writer::take`] what there is whenever it suits.
+/// Writes a stream to a memory buffer, which [`Writer::take`] drains at any time.
 pub struct Writer {
     section: Section,
     crc: Option<u64>,
@@ -180,14 +180,14 @@ impl Writer {
         out.string(value);
     }
 
-    /// Writes a library of functions, as text. They come before the keys.
+    /// Writes a function library's source code. Libraries precede the keys.
     pub fn function(&mut self, text: &[u8]) {
         self.section.out.byte(op::FUNCTION);
         self.section.out.string(text);
     }
 
-    /// Writes what a module leaves beside the keys: the name of its type, the version of its form, and its parts. It
-    /// may want to read them when it has all keys.
+    /// Writes module auxiliary data: type name, encoding version and parts. `after_keys` marks it
+    /// to be loaded after the keys.
     pub fn module_data(
         &mut self,
         of: (&str, u64),
@@ -197,7 +197,7 @@ impl Writer {
         module_data::write(&mut self.section.out, of, after_keys, write);
     }
 
-    /// Tells how many keys a database has, before its first one: the reader makes room.
+    /// Writes a database's size hint before its first key, so that the reader can preallocate.
     pub fn resize(&mut self, db: DbIndex, keys: u64, volatile: u64) {
         self.section.select(db);
         let out = &mut self.section.out;
@@ -206,7 +206,7 @@ impl Writer {
         out.length(volatile as usize);
     }
 
-    /// Writes one key of the database. Databases may take turns.
+    /// Writes a key. Databases may be interleaved.
     pub fn entry(&mut self, db: DbIndex, entry: &EntryRef<'_>) {
         self.section.entry(db, entry);
     }
@@ -227,12 +227,12 @@ impl Writer {
         own.db = section.db.take().or(own.db);
     }
 
-    /// How many keys were written.
+    /// Number of keys written.
     pub fn entries(&self) -> u64 {
         self.section.entries
     }
 
-    /// How many bytes wait to be taken.
+    /// Number of buffered bytes.
     pub fn pending_bytes(&self) -> usize {
         self.section.len()
     }
@@ -240,7 +240,7 @@ impl Writer {
     /// The bytes written since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         let bytes = &mut self.section.out.bytes;
-        // The next piece will be about as long.
+        // The next chunk will likely have a similar size.
         let next = Vec::with_capacity(if bytes.len() > PIECE_BYTES { bytes.capacity() } else { 0 });
         let bytes = std::mem::replace(bytes, next);
         if let Some(crc) = &mut self.crc {
@@ -249,7 +249,7 @@ impl Writer {
         bytes
     }
 
-    /// Ends the stream; gives its last bytes. Nothing may be written any more.
+    /// Ends the stream and returns its final bytes. Nothing may be written afterwards.
     pub fn finish(&mut self) -> Vec<u8> {
         self.section.out.byte(op::END);
         let mut bytes = self.take();

@@ -1,4 +1,4 @@
-//! Whole streams: what is written reads back, and nothing that is read can do harm.
+//! Whole-stream tests: round trips and robustness against corrupt input.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use slotward_timeseries::{
 use slotward_types::{ReplId, ReplOffset, UnixMillis};
 
 fn limits() -> EncodingLimits {
-    // Small, so that both forms of every type occur.
+    // Small limits, so that both encodings of every type occur.
     EncodingLimits {
         hash_max_listpack_entries: 4,
         set_max_intset_entries: 4,
@@ -45,7 +45,7 @@ fn preamble() -> Preamble {
     }
 }
 
-/// What a value holds, comparable whatever its encoding.
+/// A value's contents, comparable across encodings.
 #[derive(Debug, PartialEq)]
 enum Content {
     String(Vec<u8>),
@@ -121,7 +121,7 @@ fn group_content((name, group): (&[u8], &StreamGroup)) -> String {
     format!("{name:?} {progress:?} {pending:?} {consumers:?}")
 }
 
-/// A stream of these values, of which a group has got some.
+/// A stream of these values, some of them delivered to a group.
 fn stream_of(texts: &[Vec<u8>]) -> Stream {
     let mut stream = Stream::new();
     for (index, text) in texts.iter().enumerate() {
@@ -175,7 +175,7 @@ fn write(keys: &[Key], compress: bool) -> Vec<u8> {
     bytes
 }
 
-/// Reads to the end, in pieces of `piece` bytes.
+/// Reads to the end, in chunks of `chunk_len` bytes.
 fn read(bytes: &[u8], piece: usize) -> Result<Vec<(u64, Entry)>, RdbError> {
     struct Pieces<'b>(&'b [u8], usize);
     impl std::io::Read for Pieces<'_> {
@@ -210,7 +210,7 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// A series that follows another and fills one.
+/// A series with both a compaction source and a compaction rule.
 fn series_of(samples: BTreeMap<u64, f64>, is_plain: bool, texts: &[Vec<u8>]) -> Series {
     let encoding = if is_plain { ChunkEncoding::Plain } else { ChunkEncoding::Compressed };
     let ignore = Ignore { time: 3, value: 0.5 };
@@ -335,7 +335,7 @@ proptest! {
         if let Some(cut) = cut {
             bytes.truncate(cut.index(bytes.len()));
         }
-        // A checksum of zero is not checked, so that the damage gets as far as it can.
+        // A zero checksum is not verified, so the corruption reaches the decoders.
         if let Some(start) = bytes.len().checked_sub(8) {
             bytes[start..].fill(0);
         }
@@ -343,7 +343,7 @@ proptest! {
     }
 }
 
-/// Reads to the end by parts, as several threads do.
+/// Reads to the end in batches, as parallel loading does.
 fn read_by_parts(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, RdbError> {
     let limits = limits();
     let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
@@ -448,7 +448,7 @@ fn large_values_are_written_as_they_were() {
     ];
     let before: Vec<Content> = values.iter().map(|value| content(value.as_ref())).collect();
     let frozen: Vec<_> = values.iter().map(|value| value.as_ref().freeze_if_large()).collect();
-    // Whatever happens to them now.
+    // Later changes must not affect the output.
     for name in &names {
         for value in &mut values {
             match value {
@@ -514,17 +514,17 @@ fn what_only_modules_can_read_is_named() {
     // `foo000000` 0 with a number, a string and a double; then a key that is kept.
     const KEY: &[u8] =
         b"\x07\x01j\x81~\x8a\r4\xd3M\0\0\x02\x05\x05\x03abc\x04\0\0\0\0\0\0\0\0\0\x00\x01k\x01v";
-    // The same type beside the keys: when it was written, and a number of things.
+    // The same type as auxiliary data: the `when` field and a count.
     let aux = |count: u8| [b"\xf7\x81~\x8a\r4\xd3M\0\0\x02\x01\x02", &[count][..], b"\0"].concat();
     let limits = limits();
     for (why, body, want) in [
         ("a key", KEY.to_vec(), Some("the key \"j\" holds a value of the module type fooNNNNNA")),
-        ("something beside the keys", aux(1), Some("there are data of the module type fooNNNNNA")),
+        ("something beside the keys", aux(1), Some("found data of the module type fooNNNNNA")),
         ("nothing beside the keys", aux(0), None),
         (
             "something kept with a key",
             b"\xf3\x01kmet\x02\x05\0\0\x01k\x01a".to_vec(),
-            Some("there are data of the module type kmet"),
+            Some("found data of the module type kmet"),
         ),
     ] {
         let bytes = [b"REDIS0010", &body[..], b"\xff\0\0\0\0\0\0\0\0"].concat();
@@ -557,7 +557,7 @@ fn a_stream_that_lost_count_is_kept_as_it_is() {
 #[test]
 fn what_redis_8_6_and_8_8_write_anew() {
     let stream = |kind: u8, rest: &[u8]| {
-        // Without entries and groups; then how long names are kept, how many, and one producer's.
+        // No entries or groups; then the IID duration and limit, and one producer's IIDs.
         let body = b"\x01s\0\0\0\0\0\0\0\0\0\0\x40\x64\x40\x64\x01\x01p\x01\x01i\x01\x01\x01\0";
         [b"REDIS0014", &[kind][..], body, rest, b"\xff\0\0\0\0\0\0\0\0"].concat()
     };
@@ -588,23 +588,27 @@ fn one_flipped_bit_is_noticed() {
 fn strangers_are_refused_by_name() {
     for (why, bytes, want) in [
         ("not RDB", &b"*1\r\n$4\r\nPING\r\n"[..], "does not begin with REDIS"),
-        ("a version from the future", b"REDIS0123", "version 123 is not known"),
-        ("nothing", b"", "ends in the middle"),
+        ("a version from the future", b"REDIS0123", "unknown RDB version 123"),
+        ("nothing", b"", "is truncated"),
         (
             "a module's value of old",
             b"REDIS0011\x06\x01k\x05",
             "the key \"k\" holds a value of the module",
         ),
-        ("no kind of value", b"REDIS0011\x63\x01k", "the key \"k\" holds a value of the type 99"),
-        ("a younger kind", b"REDIS0017\x22\x01k", "version 17 is not known, and not all of it"),
-        ("a kind of Valkey's", b"VALKEY081\x17\x01k", "version 81 is not known, and not all of it"),
-        ("a kind of Redis's in Valkey's", b"VALKEY080\x18\x01k", "of the type 24"),
-        ("a younger operation", b"REDIS0017\xf1", "there is an operation 241"),
-        ("all of it compressed", b"VCS\x01\x01\0\x01abc", "is compressed as a whole"),
+        (
+            "no kind of value",
+            b"REDIS0011\x63\x01k",
+            "the key \"k\" holds a value of unknown type 99",
+        ),
+        ("a younger kind", b"REDIS0017\x22\x01k", "cannot parse unknown RDB version 17"),
+        ("a kind of Valkey's", b"VALKEY081\x17\x01k", "cannot parse unknown RDB version 81"),
+        ("a kind of Redis's in Valkey's", b"VALKEY080\x18\x01k", "of unknown type 24"),
+        ("a younger operation", b"REDIS0017\xf1", "unknown RDB opcode 241"),
+        ("all of it compressed", b"VCS\x01\x01\0\x01abc", "whole-stream compression"),
         (
             "a field that ends before 1970",
             b"REDIS0012\x18\x01k\0\0\0\0\0\0\0\x80\x01\x05\x01f\x01v",
-            "a hash",
+            "invalid hash",
         ),
     ] {
         let error = read(bytes, 100).expect_err(why).to_string();

@@ -1,4 +1,4 @@
-//! Where somebody is reached.
+//! Network addresses of servers and sentinels.
 
 use std::fmt;
 
@@ -14,13 +14,13 @@ pub struct Address {
 }
 
 impl Address {
-    /// One of these parts.
+    /// Creates an address.
     pub fn new(host: impl Into<String>, port: u16) -> Address {
         Address { host: host.into(), port }
     }
 }
 
-/// As the names of replicas and Redis's events have it, also for IPv6: `host:port`.
+/// Formats as `host:port`, even for IPv6, as in replica names and Redis's events.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host, self.port)

@@ -1,4 +1,4 @@
-//! Who is down: in this sentinel's eyes, and in those of enough others.
+//! Failure detection: subjectively down (SDOWN) and objectively down (ODOWN).
 
 use slotward_resp::Value;
 use slotward_types::{Millis, NodeId};
@@ -9,17 +9,17 @@ use crate::info::Role;
 use crate::monitor::{Common, Question};
 use crate::server::ServerId;
 
-/// For how long the answer of another sentinel counts.
+/// Validity period of another sentinel's reply.
 const ANSWER_LASTS: Millis = Millis(5000);
 
 impl Group {
-    /// Judges every server and sentinel by what we see ourselves.
+    /// Updates the SDOWN state of every server and sentinel.
     pub(crate) fn judge_each(&mut self, common: &mut Common) {
         let now = common.now;
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
             let down = self.seems_down(common, id);
-            let server = self.servers.get_mut(&id).expect("it is one of them");
+            let server = self.servers.get_mut(&id).expect("the id is a key of this map");
             if down == server.down_since.is_some() {
                 continue;
             }
@@ -33,7 +33,7 @@ impl Group {
         for id in ids {
             let silence = common.peers.get(&id).map(|peer| peer.pulse.silence(now));
             let down = silence.is_some_and(|silence| silence > self.settings.down_after);
-            let other = self.others.get_mut(&id).expect("it is one of them");
+            let other = self.others.get_mut(&id).expect("the id is a key of this map");
             if down != other.down_since.is_some() {
                 other.down_since = down.then_some(now);
                 self.say_of_sentinel(common, if down { "+sdown" } else { "-sdown" }, id);
@@ -55,7 +55,7 @@ impl Group {
         is_replica || reboots.is_some_and(|(at, limit)| now.since(at) > limit)
     }
 
-    /// Judges the master by what others have answered, too.
+    /// Updates the master's ODOWN state from the other sentinels' replies.
     pub(crate) fn judge_together(&mut self, common: &mut Common) {
         let now = common.now;
         let mut holding = 0;
@@ -72,7 +72,7 @@ impl Group {
         }
         self.objectively_down = agreed.then_some(now);
         if agreed {
-            // Two who begin in the same moment would share the votes.
+            // Jitter avoids a split vote.
             self.next_try = self.next_try.max(now + common.jitter(Millis(100)));
             let count = format!("{}/{}", holding + 1, self.settings.quorum);
             self.say(common, "+odown", self.master, &["#quorum", &count]);
@@ -81,7 +81,7 @@ impl Group {
         }
     }
 
-    /// Asks the others whether they hold the master down, and a candidate for their votes.
+    /// Queries the other sentinels about the master's state. A candidate also requests their votes.
     pub(crate) fn ask_others(&mut self, common: &mut Common) {
         let now = common.now;
         let is_candidate =
@@ -108,7 +108,7 @@ impl Group {
         common.peers = peers;
     }
 
-    /// Another sentinel has answered: whether the master is down, for whom it voted, in which epoch.
+    /// Handles another sentinel's reply: the master's down state, its vote and the vote's epoch.
     pub(crate) fn on_verdict(&mut self, common: &mut Common, id: NodeId, reply: &Value) {
         let Some([down, leader, epoch]) = reply.as_array() else { return };
         let (Some(down), Some(epoch)) = (down.as_integer(), epoch.as_integer()) else { return };

@@ -1,4 +1,4 @@
-//! A failover, step by step, by the sentinel that leads it.
+//! The failover state machine, run by the leading sentinel.
 
 use std::cmp::Reverse;
 
@@ -9,30 +9,31 @@ use crate::info::{Report, Role};
 use crate::monitor::{Common, Effect};
 use crate::server::{Reconf, Server, ServerId};
 
-/// How long the replicas have to say how much data they have, before one is chosen.
+/// Maximum wait for the replicas' offsets before one is selected.
 const CENSUS: Millis = Millis(1000);
-/// How long a failover by hand waits for votes. It does without them, but not against them.
+/// Maximum wait for votes in a manual failover. It then proceeds unless another candidate has a
+/// vote.
 const BY_HAND: Millis = Millis(300);
-/// Before the next attempt, if the last found no fit replica; doubles each time.
+/// Initial retry delay after an attempt found no eligible replica. Doubles each time.
 const AFTER_NO_REPLICA: Millis = Millis(1000);
 
-/// Where a failover stands.
+/// The state of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// We ask for votes.
+    /// Requesting votes.
     Candidate,
-    /// Replicas are asked how much data they have.
+    /// Querying the replicas' offsets.
     Select,
-    /// The choice is to become the master.
+    /// About to promote the selected replica.
     Promote,
-    /// It has been told.
+    /// `SLAVEOF NO ONE` was sent.
     WaitPromotion,
-    /// It is the master; the others are to follow it.
+    /// The replica is promoted; the others are being reconfigured.
     Reconf,
 }
 
 impl Step {
-    /// As `SENTINEL MASTER` has it.
+    /// The state's name in `SENTINEL MASTER`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Step::Candidate => "wait_start",
@@ -44,7 +45,7 @@ impl Step {
     }
 }
 
-/// One that we lead, or want to.
+/// A failover for which this sentinel is the leader or a candidate.
 #[derive(Debug)]
 pub(crate) struct Failover {
     pub(crate) epoch: u64,
@@ -56,7 +57,7 @@ pub(crate) struct Failover {
 }
 
 impl Group {
-    /// The server that is the master by now, before the others have turned to it.
+    /// Returns the promoted replica while the others are being reconfigured.
     pub(crate) fn promoted(&self) -> Option<ServerId> {
         let failover = self.failover.as_ref().filter(|failover| failover.step == Step::Reconf)?;
         failover.choice
@@ -67,7 +68,7 @@ impl Group {
         self.failover.as_ref().is_some_and(|failover| failover.choice == Some(id))
     }
 
-    /// Begins a failover if the master is down in the eyes of enough sentinels.
+    /// Starts a failover if the master is objectively down.
     pub(crate) fn begin_if_needed(&mut self, common: &mut Common) {
         let may_begin = self.failover.is_none() && !self.held;
         if may_begin && self.objectively_down.is_some() && common.now >= self.next_try {
@@ -75,7 +76,7 @@ impl Group {
         }
     }
 
-    /// Begins one because somebody wants it.
+    /// Starts a manual failover.
     pub(crate) fn start_by_hand(&mut self, common: &mut Common) -> Result<(), FailoverRefused> {
         if self.failover.is_some() || self.held {
             return Err(FailoverRefused::InProgress);
@@ -103,13 +104,13 @@ impl Group {
         self.say(common, "+try-failover", self.master, &[]);
     }
 
-    /// Goes one step on if it can; whether it did.
+    /// Advances by one step if possible. Returns whether it did.
     pub(crate) fn advance(&mut self, common: &mut Common) -> bool {
         let Some(failover) = &self.failover else { return false };
         let (since, choice) = (failover.since, failover.choice);
         let is_back = !failover.by_hand && self.servers[&self.master].down_since.is_none();
         match failover.step {
-            // Nobody has been told anything yet.
+            // No server has been reconfigured yet.
             Step::Candidate | Step::Select if is_back => {
                 self.next_try = common.now;
                 self.abort(common, "-failover-abort-master-is-back")
@@ -176,7 +177,7 @@ impl Group {
             return false;
         }
         let Some(choice) = self.best_replica(common) else {
-            // Nobody else has led since: it is ours to try again.
+            // No other sentinel has led since, so we may retry early.
             let wait = Millis(AFTER_NO_REPLICA.0 << self.fruitless.min(20));
             self.next_try = common.now + wait.min(self.between_attempts(common));
             self.fruitless += 1;
@@ -189,12 +190,12 @@ impl Group {
         self.go_to(common, Step::Promote, "+failover-state-send-slaveof-noone")
     }
 
-    /// The replica with the lowest priority number, then the most data.
+    /// Returns the eligible replica with the lowest priority number, then the highest offset.
     fn best_replica(&self, common: &Common) -> Option<ServerId> {
         let fit = self.replicas().filter(|(_, server)| self.is_fit(common, server));
         let rank = |server: &Server| {
             let report = server.report.as_ref();
-            let report = report.expect("who has not described itself is not fit");
+            let report = report.expect("an eligible replica has an INFO report");
             (report.priority, Reverse(report.offset), report.run_id.clone())
         };
         fit.min_by_key(|(_, server)| rank(server)).map(|(id, _)| id)
@@ -227,7 +228,7 @@ impl Group {
         self.go_to(common, Step::WaitPromotion, "+failover-state-wait-promotion")
     }
 
-    /// A server other than the master has described itself during a failover.
+    /// Handles a replica's `INFO` report during a failover.
     pub(crate) fn on_progress(&mut self, common: &mut Common, id: ServerId, report: &Report) {
         let Some(failover) = &self.failover else { return };
         match failover.step {
@@ -239,7 +240,7 @@ impl Group {
                 let follows = report.master.as_ref();
                 let turned = report.role == Role::Replica
                     && follows.is_some_and(|master| self.servers[&promoted].is_at(master));
-                let server = self.servers.get_mut(&id).expect("it was found before");
+                let server = self.servers.get_mut(&id).expect("the server exists");
                 let (next, channel) = match server.reconf {
                     Reconf::Sent(_) if turned => (Reconf::InProgress, "+slave-reconf-inprog"),
                     Reconf::InProgress if turned && report.link_is_up => {
@@ -269,7 +270,8 @@ impl Group {
         self.hurry_hello(common);
     }
 
-    /// Has the others follow the new master, some at a time; ends the failover when all do.
+    /// Points the other replicas at the new master, `parallel-syncs` at a time. Ends the failover
+    /// when all are done.
     fn turn_replicas(
         &mut self,
         common: &mut Common,
@@ -293,7 +295,7 @@ impl Group {
             }
             let reached = server.is_reached();
             let has_turn = busy < self.settings.parallel_syncs as usize || out_of_time;
-            // An old master that is still there must not take any more writes.
+            // An old master that is still reachable must stop accepting writes.
             if server.reconf == Reconf::None && reached && (has_turn || *id == self.master) {
                 server.order(common, &self.settings, Some(&to));
                 server.reconf = Reconf::Sent(now);

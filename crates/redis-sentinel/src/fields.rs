@@ -1,4 +1,4 @@
-//! What `SENTINEL MASTER`, `REPLICAS` and `SENTINELS` tell, in the order of Redis's sentinels.
+//! The reply fields of `SENTINEL MASTER`, `REPLICAS` and `SENTINELS`, in Redis Sentinel's order.
 
 use slotward_types::{Millis, NodeId};
 
@@ -12,17 +12,17 @@ use crate::server::{Reconf, Server, ServerId};
 pub type Fields = Vec<(&'static str, String)>;
 
 impl Monitor {
-    /// Where a group's master is, for clients.
+    /// Returns the master address to report to clients.
     pub fn master_address(&self, name: &str) -> Option<Address> {
         self.groups.get(name).map(|group| group.master_address(&self.common))
     }
 
-    /// A group's master.
+    /// Returns the fields of a group's master.
     pub fn master(&self, now: Millis, name: &str) -> Option<Fields> {
         self.groups.get(name).map(|group| group.master_fields(&self.common, now))
     }
 
-    /// A group's replicas that clients may know of.
+    /// Returns the fields of a group's announced replicas.
     pub fn replicas(&self, now: Millis, name: &str) -> Option<Vec<Fields>> {
         let group = self.groups.get(name)?;
         let announced = |server: &Server| server.report.as_ref().is_none_or(|it| it.is_announced);
@@ -30,15 +30,14 @@ impl Monitor {
         Some(replicas.map(|(id, _)| group.replica_fields(&self.common, now, id)).collect())
     }
 
-    /// The other sentinels of a group.
+    /// Returns the fields of a group's other sentinels.
     pub fn sentinels(&self, now: Millis, name: &str) -> Option<Vec<Fields>> {
         let group = self.groups.get(name)?;
         let others = group.others.keys();
         Some(others.filter_map(|id| group.sentinel_fields(&self.common, now, *id)).collect())
     }
 
-    /// What the servers of a group last said of themselves, the master first: how long ago, and the text
-    /// of `INFO`.
+    /// Returns the age and text of each server's last `INFO` reply, the master first.
     pub fn info_cache(&self, now: Millis, name: &str) -> Option<Vec<(Millis, &str)>> {
         let group = self.groups.get(name)?;
         let replicas = group.replicas().map(|(_, server)| server);
@@ -73,7 +72,7 @@ fn joined(flags: &[(&str, bool)]) -> String {
     set.join(",")
 }
 
-/// What comes first for everybody.
+/// The leading fields common to all instance types.
 fn head(name: String, at: &Address, run_id: &str, flags: String, pulse: &Pulse) -> Fields {
     vec![
         ("name", name),

@@ -12,45 +12,45 @@ use crate::peers::Other;
 use crate::server::{Reconf, Server, ServerId};
 use crate::{Address, GroupMemory};
 
-/// Most replicas that a group takes note of.
+/// Maximum number of replicas tracked per group.
 const REPLICAS_MAX: usize = 1000;
 
-/// How a group is watched.
+/// A group's monitoring settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// How many sentinels must hold the master down.
+    /// Number of sentinels that must consider the master down.
     pub quorum: u32,
-    /// After how long a silence a server or sentinel counts as down.
+    /// Time without a valid reply after which a server or sentinel is considered down.
     pub down_after: Millis,
-    /// How long a step of a failover may take; twice that passes between attempts.
+    /// Timeout of each failover step. The retry interval is twice as long.
     pub failover_timeout: Millis,
-    /// How many replicas turn to a new master at the same time.
+    /// Number of replicas reconfigured concurrently.
     pub parallel_syncs: u32,
-    /// After how long a master that has restarted and is still loading counts as down.
+    /// Time after which a restarted master that is still loading is considered down.
     pub reboot_down_after: Option<Millis>,
-    /// What commands are called at the servers, by their own names in capitals.
+    /// Commands renamed on the servers, keyed by their original name in upper case.
     pub renamed: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// What a command is called there.
+    /// Returns a command's name on the monitored servers.
     pub(crate) fn command<'a>(&'a self, name: &'a str) -> &'a str {
         self.renamed.get(name).map_or(name, String::as_str)
     }
 }
 
-/// Why a failover by hand does not begin.
+/// The reason a manual failover was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverRefused {
     /// No such group.
     Unknown,
-    /// There is one already.
+    /// A failover is already in progress.
     InProgress,
-    /// No replica is fit.
+    /// No replica is eligible.
     NoReplica,
 }
 
-/// One group.
+/// The state of a monitored group.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) name: String,
@@ -59,18 +59,18 @@ pub(crate) struct Group {
     pub(crate) master: ServerId,
     last_server: u32,
     pub(crate) others: BTreeMap<NodeId, Other>,
-    /// The epoch in which the master became that.
+    /// The epoch in which the master was promoted.
     pub(crate) config_epoch: u64,
-    /// For whom we last voted, and in which epoch.
+    /// Our last vote and its epoch.
     pub(crate) vote: Option<(NodeId, u64)>,
-    /// Since when enough sentinels hold the master down.
+    /// When the master entered ODOWN.
     pub(crate) objectively_down: Option<Millis>,
     pub(crate) failover: Option<Failover>,
-    /// When we may begin a failover.
+    /// Earliest time of the next failover attempt.
     pub(crate) next_try: Millis,
-    /// How many in a row found no fit replica.
+    /// Number of consecutive attempts that found no eligible replica.
     pub(crate) fruitless: u32,
-    /// Whether somebody else decides about the group.
+    /// Whether failover is suspended because the Raft group is taking over.
     pub(crate) held: bool,
 }
 
@@ -82,7 +82,8 @@ impl Group {
         known: GroupMemory,
     ) -> Group {
         let master = ServerId(0);
-        // For whom we voted may be forgotten, as after `SENTINEL REMOVE`; not that it was in no later epoch.
+        // Our last vote may be lost, as after `SENTINEL REMOVE`, but it cannot be from a later
+        // epoch than the current one.
         let forgotten = (common.epoch > 0).then_some((common.me.id, common.epoch));
         let mut group = Group {
             name: name.to_owned(),
@@ -113,7 +114,7 @@ impl Group {
 
     pub(crate) fn memory(&self, common: &Common) -> GroupMemory {
         let address = |id: &NodeId| Some((*id, common.peers.get(id)?.address.clone()));
-        // Half-way through a failover, the choice has not taken the master's place in our table.
+        // During a failover, the promoted replica is not yet `self.master`.
         let promoted = self.promoted().unwrap_or(self.master);
         let others = self.servers.iter().filter(|(id, _)| **id != promoted);
         GroupMemory {
@@ -151,7 +152,7 @@ impl Group {
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
             let period = self.info_period(common, id);
-            let server = self.servers.get_mut(&id).expect("it is one of them");
+            let server = self.servers.get_mut(&id).expect("the id is a key of this map");
             server.tend(common, &self.settings, (&self.name, id), period);
         }
         self.say_hello(common);
@@ -161,7 +162,7 @@ impl Group {
         }
     }
 
-    /// How often a server is to describe itself: often while that decides about a failover.
+    /// Returns a server's `INFO` polling interval, which is shorter while a failover depends on it.
     fn info_period(&self, common: &Common, id: ServerId) -> Millis {
         let usual = common.periods.info;
         let in_failover = self.failover.as_ref().is_some_and(|run| run.step != Step::Candidate);
@@ -176,7 +177,7 @@ impl Group {
         if down || cut_off { usual.min(Millis(1000)) } else { usual }
     }
 
-    /// Does what follows from what is known.
+    /// Checks for ODOWN, advances the failover and queries the peers.
     pub(crate) fn act(&mut self, common: &mut Common) {
         self.judge_together(common);
         self.begin_if_needed(common);
@@ -227,10 +228,10 @@ impl Group {
         }
     }
 
-    /// A server has described itself.
+    /// Handles a server's `INFO` report.
     fn on_report(&mut self, common: &mut Common, id: ServerId, report: Report) {
         let now = common.now;
-        let server = self.servers.get_mut(&id).expect("it was found before");
+        let server = self.servers.get_mut(&id).expect("the server exists");
         server.info_at = Some(now);
         let before = server.report.replace(report.clone());
         let (role, restarted, turned) = (
@@ -264,14 +265,14 @@ impl Group {
         }
     }
 
-    /// A server that is to be a replica is something else, or another's: tells it whom to follow, unless that
-    /// is our own doing or we may not know the newest yet.
+    /// Reconfigures a replica that reports the wrong role or master, unless our own failover caused
+    /// that or our view may be stale.
     fn set_right(&mut self, common: &mut Common, id: ServerId, report: &Report) {
         if self.failover.is_some() {
             return self.on_progress(common, id, report);
         }
         let now = common.now;
-        // If it was promoted by others, they have said so there since.
+        // If other sentinels promoted it, their hello arrives within this time.
         let time_to_hear = Millis(common.periods.publish.0 * 5 / 4);
         let master = &self.servers[&self.master];
         let sane = master.role == Role::Master
@@ -294,19 +295,19 @@ impl Group {
             return;
         }
         let to = self.shown(common, self.master);
-        let server = self.servers.get_mut(&id).expect("it was found before");
+        let server = self.servers.get_mut(&id).expect("the server exists");
         server.order(common, &self.settings, Some(&to));
         self.say(common, channel, id, &[]);
     }
 
-    /// Whether a replica that can be told so has not turned to the master.
+    /// Whether a reachable replica is not replicating from the master.
     pub(crate) fn is_astray(&self, replica: &Server) -> bool {
         let master = &self.servers[&self.master];
         let follows = replica.report.as_ref().and_then(|report| report.master.as_ref());
         replica.is_reached() && !follows.is_some_and(|follows| master.is_at(follows))
     }
 
-    /// Another server is the master from now on; the old one is a replica.
+    /// Switches to a new master. The old one becomes a replica.
     pub(crate) fn switch_master(&mut self, common: &mut Common, to: &Address) {
         let now = common.now;
         let (from, old) = (self.shown(common, self.master), self.master);
@@ -330,12 +331,13 @@ impl Group {
     /// Forgets the replicas that the master knows or that are gone, and the other sentinels.
     pub(crate) fn reset(&mut self, common: &mut Common) {
         if let Some(promoted) = self.promoted() {
-            // What a failover has done stays done: the old master may be gone for good, and nobody would tell of the
-            // new one.
+            // Keep a completed promotion: the old master may never return, so the new one could not
+            // be rediscovered.
             let to = self.servers[&promoted].address.clone();
             self.switch_master(common, &to);
         }
-        // The master tells of its replicas. Of those that have not turned to it yet, nobody would.
+        // Replicas are rediscovered through the master, except those that do not replicate from it
+        // yet.
         let astray = self.replicas().filter(|(_, server)| self.is_astray(server));
         let known = GroupMemory {
             config_epoch: self.config_epoch,
@@ -347,7 +349,7 @@ impl Group {
         let (name, settings) = (std::mem::take(&mut self.name), self.settings.clone());
         let (said, held) = (common.effects.len(), self.held);
         *self = Group { held, ..Group::new(common, &name, settings, known) };
-        // It is not monitored anew.
+        // Suppress the `+monitor` event.
         common.effects.truncate(said);
         self.say(common, "+reset-master", self.master, &[]);
     }
@@ -369,12 +371,13 @@ impl Group {
         }
     }
 
-    /// Where the master is, as far as clients are concerned: the choice of a failover as soon as it is one.
+    /// Returns the master address for clients. During a failover, it changes as soon as the replica
+    /// is promoted.
     pub(crate) fn master_address(&self, common: &Common) -> Address {
         self.shown(common, self.promoted().unwrap_or(self.master))
     }
 
-    /// Where a server is, as others are to know it.
+    /// Returns the address to announce for a server.
     pub(crate) fn shown(&self, common: &Common, id: ServerId) -> Address {
         let server = &self.servers[&id];
         match &server.ip {
@@ -383,7 +386,7 @@ impl Group {
         }
     }
 
-    /// Tells of something about a server.
+    /// Emits an event about a server.
     pub(crate) fn say(
         &self,
         common: &mut Common,
@@ -400,7 +403,7 @@ impl Group {
         self.tell(common, channel, message, more);
     }
 
-    /// Tells of something about another sentinel.
+    /// Emits an event about another sentinel.
     pub(crate) fn say_of_sentinel(&self, common: &mut Common, channel: &'static str, id: NodeId) {
         let Some(peer) = common.peers.get(&id) else { return };
         let Address { host, port } = &peer.address;
@@ -423,7 +426,7 @@ impl Group {
     }
 }
 
-/// What operators are not woken for.
+/// Events that do not trigger the notification script.
 const QUIET: &[&str] = &[
     "+slave",
     "+sentinel",

@@ -1,4 +1,4 @@
-//! What sentinels tell each other at the servers that they watch.
+//! Hello messages, which sentinels exchange through the monitored servers.
 
 use std::fmt;
 
@@ -6,23 +6,23 @@ use slotward_types::NodeId;
 
 use crate::Address;
 
-/// Where they tell it.
+/// The Pub/Sub channel for hello messages.
 pub const CHANNEL: &str = "__sentinel__:hello";
 
-/// One message: eight fields with commas between them.
+/// A hello message: eight comma-separated fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// Who says it.
+    /// The sender's id.
     pub(crate) id: NodeId,
-    /// Where others reach it.
+    /// The sender's announced address.
     pub(crate) address: Address,
-    /// The highest epoch that it knows.
+    /// The sender's current epoch.
     pub(crate) epoch: u64,
     /// The master's name.
     pub(crate) group: String,
-    /// Where the master is.
+    /// The master's address.
     pub(crate) master: Address,
-    /// The epoch in which it became that.
+    /// The epoch in which the master was promoted.
     pub(crate) config_epoch: u64,
 }
 
@@ -35,7 +35,7 @@ impl fmt::Display for Hello {
 }
 
 impl Hello {
-    /// Reads one; `None` if it is none.
+    /// Parses a message. Returns `None` if it is malformed.
     pub(crate) fn parse(text: &str) -> Option<Hello> {
         let fields: Vec<&str> = text.split(',').collect();
         let [host, port, id, epoch, group, master, master_port, config_epoch] = fields[..] else {

@@ -1,10 +1,10 @@
-//! What `INFO` says about a server's place in its group.
+//! Parses a server's replication state from `INFO`.
 
 use slotward_resp::info;
 
 use crate::Address;
 
-/// What a server says it is.
+/// A server's reported role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// A master.
@@ -22,33 +22,33 @@ impl Role {
     }
 }
 
-/// The fields that matter to who watches it.
+/// The `INFO` fields that a sentinel uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// Changes with every start of the process.
     pub(crate) run_id: String,
-    /// What it is.
+    /// The reported role.
     pub role: Role,
-    /// Whom a replica follows.
+    /// A replica's master.
     pub master: Option<Address>,
-    /// Whether it hears from there.
+    /// Whether the replication link is up.
     pub(crate) link_is_up: bool,
-    /// For how long it has not, in seconds.
+    /// Downtime of the replication link, in seconds.
     pub(crate) link_down_seconds: u64,
     /// The lowest is promoted first; 0 never.
     pub(crate) priority: u32,
-    /// How far it is in the group's stream of changes.
+    /// The replication offset.
     pub(crate) offset: u64,
-    /// Whether clients are told of it.
+    /// Whether the replica is announced to clients.
     pub(crate) is_announced: bool,
     /// The replicas that a master serves.
     pub replicas: Vec<Address>,
-    /// Whether it is a Slotward node that belongs to the log of some sentinels.
+    /// Whether it is a Slotward node managed by a sentinel Raft group.
     pub is_managed: bool,
 }
 
 impl Report {
-    /// Reads the text of `INFO`; `None` if it does not tell a role.
+    /// Parses an `INFO` reply. Returns `None` if it has no role.
     pub fn parse(text: &str) -> Option<Report> {
         let mut report = Report {
             run_id: String::new(),
@@ -81,8 +81,8 @@ impl Report {
                     report.link_down_seconds = value.parse().unwrap_or_default();
                 }
                 "slave_priority" => report.priority = value.parse().unwrap_or(100),
-                // A master has only the second: so one that was promoted a moment ago compares with those
-                // that were not.
+                // A master reports only the second. Reading both makes a newly promoted server
+                // comparable with replicas.
                 "slave_repl_offset" | "master_repl_offset" => {
                     report.offset = report.offset.max(value.parse().unwrap_or_default());
                 }

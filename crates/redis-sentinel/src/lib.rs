@@ -1,29 +1,32 @@
-//! Masters and replicas of any make (Redis, Valkey, Slotward), watched over RESP and failed over as
-//! Redis's sentinels do it, and together with them: the messages, votes and epochs are theirs.
+//! Monitoring and failover of Redis, Valkey and Slotward servers over RESP. Interoperates with
+//! Redis Sentinel, using its messages, votes and epochs.
 //!
-//! [`Monitor`] is one sentinel's part: it is told what happens ([`Event`]) and the time, and says what is
-//! to be done ([`Effect`]). Connections, files, scripts and clients are the caller's.
+//! [`Monitor`] is one sentinel's state machine: it takes the time and an [`Event`], and produces
+//! [`Effect`]s. The caller handles connections, files, scripts and clients.
 //!
-//! A failover, as messages:
-//! 1. A master answers no `PING` for `down-after`: it is *subjectively* down. The others are asked with
-//!    `SENTINEL IS-MASTER-DOWN-BY-ADDR`; when as many as the quorum agree, it is *objectively* down.
-//! 2. Whoever sees that takes a new epoch and asks again, now for votes. One vote per epoch and master,
-//!    on disk before it is given. A majority, and at least the quorum, makes the leader.
-//! 3. The leader chooses the replica with the lowest priority number, then the most data, sends it
-//!    `SLAVEOF NO ONE`, and, once it says that it is a master, has the others follow it.
-//! 4. Every sentinel publishes who the master is, and in which epoch it became that, on the channel
+//! The failover protocol:
+//! 1. A master that does not reply to `PING` for `down-after` is *subjectively* down. The other
+//!    sentinels are queried with `SENTINEL IS-MASTER-DOWN-BY-ADDR`; when a quorum agrees, it is
+//!    *objectively* down.
+//! 2. A sentinel that sees this increments the epoch and requests votes. Each sentinel votes once
+//!    per epoch and master, and persists the vote before replying. The leader needs a majority and
+//!    at least the quorum.
+//! 3. The leader selects the replica with the lowest priority number, then the highest offset, and
+//!    sends it `SLAVEOF NO ONE`. Once it reports the master role, the leader reconfigures the other
+//!    replicas.
+//! 4. Every sentinel publishes the master's address and config epoch on the channel
 //!    `__sentinel__:hello` of every server. The highest epoch wins.
 //!
-//! What differs from Redis's sentinels, and can: others are asked every 0.1 s and not every second while a
-//! master does not answer; the steps of a failover follow each other at once; who has led a failover that found no
-//! fit replica tries again after a second, not after twice the failover timeout; an old master that comes
-//! back becomes a replica as soon as nobody can have promoted it again.
+//! Compatible differences from Redis Sentinel: while a master is down, peers are queried every 0.1
+//! s instead of every second; failover steps run without delay; a leader that found no eligible
+//! replica retries after a second instead of twice the failover timeout; a returning old master is
+//! demoted as soon as it is certain that no other sentinel promoted it again.
 //!
-//! A log of sentinels that manages Slotward nodes takes groups over that have no others ([`Survey`]); from then on this
-//! one only looks on ([`Monitor::hold`]).
+//! The sentinels' Raft group takes over groups that consist only of Slotward nodes ([`Survey`]).
+//! The monitor then only observes ([`Monitor::hold`]).
 //!
-//! **Invariants:** one vote per master and epoch, restarts included; a master's configuration is replaced by one of a
-//! higher epoch or not at all.
+//! **Invariants:** one vote per master and epoch, even across restarts; a master's configuration is
+//! only replaced by one with a higher epoch.
 
 mod address;
 mod down;

@@ -1,4 +1,4 @@
-//! What a sentinel must know again after a restart.
+//! Sentinel state that survives a restart.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use slotward_types::NodeId;
 
 use crate::Address;
 
-/// All of it.
+/// The persistent state of a sentinel.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// The highest epoch that it knows.
+    /// The current epoch.
     pub epoch: u64,
     /// The groups by name.
     pub groups: BTreeMap<String, GroupMemory>,
 }
 
-/// What it knows of a group.
+/// The persistent state of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMemory {
-    /// Where the master is.
+    /// The master's address.
     pub master: Address,
-    /// The epoch in which it became that.
+    /// The epoch in which the master was promoted.
     pub config_epoch: u64,
-    /// For whom this sentinel last voted, and in which epoch.
+    /// This sentinel's last vote and its epoch.
     pub vote: Option<(NodeId, u64)>,
-    /// Where the replicas are.
+    /// The replicas' addresses.
     pub replicas: Vec<Address>,
     /// The other sentinels.
     pub sentinels: Vec<(NodeId, Address)>,

@@ -1,4 +1,4 @@
-//! One sentinel's part: what it is told, what it wants done, and what its groups have in common.
+//! One sentinel's state machine: its events, its effects, and the state shared by its groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,138 +11,138 @@ use crate::peers::Peer;
 use crate::server::ServerId;
 use crate::{Address, FailoverRefused, GroupMemory, Memory};
 
-/// One connection, never used again for another.
+/// Identifies a connection. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
-/// What was asked over a connection; comes back with the reply.
+/// The kind of a request. Passed back with the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// Whether anybody is there.
+    /// `PING`.
     Ping,
-    /// What a server says of itself.
+    /// `INFO`.
     Info,
-    /// Whether another sentinel holds this group's master down, and for whom it votes.
+    /// `SENTINEL IS-MASTER-DOWN-BY-ADDR` for this group's master.
     Down(String),
-    /// Nothing that would need an answer.
+    /// A command whose reply is ignored.
     Order,
 }
 
-/// Whom a connection leads to.
+/// The destination of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum To {
     /// A server of this group.
     Server {
-        /// The group's name, which tells the password.
+        /// The group's name, which selects the password.
         group: String,
-        /// Where.
+        /// The server's address.
         address: Address,
-        /// Whether it subscribes to [`crate::CHANNEL`]; else it takes requests.
+        /// Whether the connection subscribes to [`crate::CHANNEL`] instead of carrying commands.
         listens: bool,
     },
     /// Another sentinel.
     Sentinel(Address),
 }
 
-/// What the caller has to do, in this order.
+/// An action for the caller. Effects must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// To write [`Monitor::memory`] to the disk before anything that follows.
+    /// Write [`Monitor::persistent_state`] to disk before executing any later effect.
     Remember,
-    /// To connect, to log in, and to tell [`Event::Opened`] or [`Event::Closed`].
+    /// Connect and authenticate, then report [`Event::Opened`] or [`Event::Closed`].
     Connect(LinkId, To),
-    /// To end a connection, silently.
+    /// Close a connection without reporting an event.
     Disconnect(LinkId),
-    /// To send a request.
+    /// Send a request.
     Ask {
-        /// Over this connection.
+        /// The connection to use.
         link: LinkId,
-        /// What is expected.
+        /// The kind of request.
         question: Question,
         /// The command.
         words: Vec<String>,
     },
-    /// To tell subscribers and the log.
+    /// Publish an event to subscribers and log it.
     Say {
         /// `+sdown`, `+switch-master`…
         channel: &'static str,
-        /// What it is about.
+        /// The event's payload.
         message: String,
-        /// The group whose notification script is to hear of it, if one is.
+        /// The group whose notification script should run, if any.
         notify: Option<String>,
     },
-    /// To call the script that tells clients of a group's new master.
+    /// Run the group's client reconfiguration script.
     MasterChanged {
         /// The group.
         group: String,
-        /// Whether this sentinel did it.
+        /// Whether this sentinel led the failover.
         leads: bool,
         /// The old master.
         from: Address,
-        /// The new one.
+        /// The new master.
         to: Address,
     },
-    /// To end the process at once, as `SENTINEL SIMULATE-FAILURE` wants it.
+    /// Exit immediately, for `SENTINEL SIMULATE-FAILURE`.
     Crash,
 }
 
-/// What happens.
+/// An input to the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed; ten times a second or more often.
+    /// A timer tick, at least ten times a second.
     Tick,
-    /// A connection can be used.
+    /// A connection was established.
     Opened(LinkId, Ends),
-    /// A connection is gone, or came to nothing.
+    /// A connection was closed or could not be established.
     Closed(LinkId),
     /// A reply.
     Replied(LinkId, Question, Value),
-    /// A message of another sentinel, or of this one.
+    /// A hello message, possibly our own.
     Heard(LinkId, String),
 }
 
 /// The addresses of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ends {
-    /// Ours.
+    /// The local address.
     pub here: String,
-    /// Theirs.
+    /// The remote address.
     pub there: String,
 }
 
-/// Who this sentinel is.
+/// This sentinel's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Myself {
-    /// Its id, for life.
+    /// Its permanent id.
     pub id: NodeId,
-    /// The host at which others reach it; if none is told, the address from which it speaks to them.
+    /// The announced host. Defaults to the local address of each connection.
     pub host: Option<String>,
-    /// The port there.
+    /// The announced port.
     pub port: u16,
-    /// Whether servers are told of by their names, not by the addresses behind them.
+    /// Whether servers are announced by hostname instead of IP address.
     pub announces_hostnames: bool,
 }
 
-/// The times that all groups have in common; `SENTINEL DEBUG` changes them.
+/// Intervals and timeouts shared by all groups. `SENTINEL DEBUG` changes them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Periods {
-    /// Between two looks at what a server says of itself.
+    /// Interval between `INFO` requests.
     pub info: Millis,
-    /// Between two pings, at most.
+    /// Maximum interval between pings.
     pub ping: Millis,
-    /// Between two questions whether others hold a master down.
+    /// Interval between `IS-MASTER-DOWN-BY-ADDR` queries.
     pub ask: Millis,
-    /// Between two hellos.
+    /// Interval between hello messages.
     pub publish: Millis,
-    /// After how much time between two ticks nothing that was measured is believed.
+    /// Gap between two ticks that triggers TILT mode, in which timing is not trusted.
     pub tilt_trigger: Millis,
-    /// For how long then.
+    /// Duration of TILT mode.
     pub tilt: Millis,
-    /// How long a replica may take to say that it follows its new master.
+    /// Timeout for a replica to report its new master.
     pub replica_reconf: Millis,
-    /// Youngest connection that is given up because nothing comes over it.
+    /// Minimum age of a connection before it is dropped as unresponsive.
     pub reconnect: Millis,
-    /// How long a candidate waits for votes.
+    /// The election timeout.
     pub election: Millis,
 }
 
@@ -162,19 +162,19 @@ impl Default for Periods {
     }
 }
 
-/// Crashes that were ordered, to see what the others do.
+/// Crashes requested with `SENTINEL SIMULATE-FAILURE`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Simulated {
-    /// Once it leads a failover.
+    /// Crash after winning the election.
     pub after_election: bool,
-    /// Once its choice is a master.
+    /// Crash after promoting the replica.
     pub after_promotion: bool,
 }
 
-/// How many sentinels answer, and whether that is enough.
+/// The result of a quorum check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quorum {
-    /// This one included.
+    /// Number of reachable sentinels, including this one.
     pub usable: usize,
     /// Whether they can agree that the master is down.
     pub can_agree: bool,
@@ -182,7 +182,7 @@ pub struct Quorum {
     pub can_elect: bool,
 }
 
-/// Whose a connection is.
+/// The owner of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     Server(String, ServerId),
@@ -190,7 +190,7 @@ pub(crate) enum Target {
     Peer(NodeId),
 }
 
-/// What all groups have in common.
+/// State shared by all groups.
 #[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) now: Millis,
@@ -225,7 +225,7 @@ impl Common {
         self.effects.push(Effect::Remember);
     }
 
-    /// Takes over a higher epoch.
+    /// Adopts `epoch` if it is higher.
     pub(crate) fn raise_epoch(&mut self, epoch: u64) {
         if epoch > self.epoch {
             self.epoch = epoch;
@@ -235,7 +235,7 @@ impl Common {
         }
     }
 
-    /// Less than `limit`, different on every sentinel.
+    /// Returns a random delay below `limit`, different on every sentinel.
     pub(crate) fn jitter(&mut self, limit: Millis) -> Millis {
         // Xorshift.
         self.random ^= self.random << 13;
@@ -245,7 +245,7 @@ impl Common {
     }
 }
 
-/// One sentinel's part in watching its groups.
+/// The state machine that monitors one sentinel's groups.
 #[derive(Debug)]
 pub struct Monitor {
     pub(crate) groups: BTreeMap<String, Group>,
@@ -254,8 +254,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// One that watches nothing yet and knows this epoch. `seed` makes its choices differ from those of
-    /// others.
+    /// Creates a monitor at `epoch`, with no groups. `seed` seeds the jitter.
     pub fn new(now: Millis, me: Myself, epoch: u64, seed: u64) -> Monitor {
         let common = Common {
             now,
@@ -273,20 +272,20 @@ impl Monitor {
         Monitor { groups: BTreeMap::new(), common, ticked: now }
     }
 
-    /// What is to be done since this was last asked.
+    /// Drains the pending effects.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.common.effects)
     }
 
-    /// Watches a group, of which so much is known.
+    /// Starts monitoring a group from its `known` state.
     ///
     /// # Panics
-    /// When there is one of this name.
+    /// If a group with this name exists.
     pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, known: GroupMemory) {
-        assert!(!self.groups.contains_key(name), "{name} is watched already");
+        assert!(!self.groups.contains_key(name), "{name} is already monitored");
         self.common.now = now;
         if self.groups.is_empty() {
-            // Nobody looked at the clock without a group: that is no standstill.
+            // There are no ticks without a group, so the gap must not trigger TILT mode.
             self.ticked = now;
         }
         let group = Group::new(&mut self.common, name, settings, known);
@@ -294,7 +293,7 @@ impl Monitor {
         self.common.remember();
     }
 
-    /// Forgets a group; whether there was one.
+    /// Removes a group. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(mut group) = self.groups.remove(name) else { return false };
         group.say(&mut self.common, "-monitor", group.master, &[]);
@@ -314,29 +313,29 @@ impl Monitor {
         self.groups.keys().map(String::as_str)
     }
 
-    /// Changes how a group is watched.
+    /// Updates a group's settings.
     pub fn set(&mut self, name: &str, settings: Settings) {
         if let Some(group) = self.groups.get_mut(name) {
             group.settings = settings;
         }
     }
 
-    /// Connects anew to the servers of a group, as after a change of its password.
+    /// Reconnects to a group's servers, for example after a password change.
     pub fn reconnect(&mut self, name: &str) {
         if let Some(group) = self.groups.get_mut(name) {
             group.servers.values_mut().for_each(|server| server.hang_up(&mut self.common));
         }
     }
 
-    /// Connects anew to all other sentinels.
+    /// Reconnects to all other sentinels.
     pub fn reconnect_peers(&mut self) {
         let mut peers = std::mem::take(&mut self.common.peers);
         peers.values_mut().for_each(|peer| peer.pulse.close(&mut self.common));
         self.common.peers = peers;
     }
 
-    /// Forgets the replicas and the other sentinels of the groups whose names match, to find them anew. How
-    /// many groups matched.
+    /// Forgets the replicas and other sentinels of the matching groups, so that they are
+    /// rediscovered. Returns the number of matching groups.
     pub fn reset(&mut self, now: Millis, pattern: &[u8]) -> usize {
         self.common.now = now;
         let mut count = 0;
@@ -353,47 +352,47 @@ impl Monitor {
         count
     }
 
-    /// Fails a group over without asking others whether its master is down.
+    /// Starts a manual failover, without agreement that the master is down.
     ///
     /// # Errors
-    /// When that cannot begin.
+    /// If the failover cannot start.
     pub fn fail_over(&mut self, now: Millis, name: &str) -> Result<(), FailoverRefused> {
         self.common.now = now;
         let group = self.groups.get_mut(name).ok_or(FailoverRefused::Unknown)?;
         group.start_by_hand(&mut self.common)
     }
 
-    /// How many sentinels of a group answer.
+    /// Checks whether enough of a group's sentinels are reachable.
     pub fn quorum(&self, name: &str) -> Option<Quorum> {
         self.groups.get(name).map(|group| group.quorum(&self.common))
     }
 
-    /// Who and where this sentinel is.
+    /// This sentinel's identity.
     pub fn me(&self) -> &Myself {
         &self.common.me
     }
 
-    /// Changes where others reach it and how it speaks of servers.
+    /// Updates the announced address and the hostname setting.
     pub fn set_me(&mut self, me: Myself) {
         self.common.me = me;
     }
 
-    /// The times in force.
+    /// The intervals in effect.
     pub fn periods(&mut self) -> &mut Periods {
         &mut self.common.periods
     }
 
-    /// The crashes that were ordered.
+    /// The requested simulated crashes.
     pub fn crashes(&mut self) -> &mut Simulated {
         &mut self.common.crashes
     }
 
-    /// Since when nothing that was measured is believed.
+    /// Returns the time since TILT mode was triggered, if it is active.
     pub fn tilted(&self, now: Millis) -> Option<Millis> {
         self.common.tilted.map(|since| now.since(since))
     }
 
-    /// What must outlast the process.
+    /// Returns the state to persist.
     pub fn memory(&self) -> Memory {
         let groups = self.groups.iter();
         Memory {
@@ -404,7 +403,7 @@ impl Monitor {
         }
     }
 
-    /// Takes notice of what has happened.
+    /// Handles an event.
     pub fn step(&mut self, now: Millis, event: Event) {
         self.common.now = now;
         match event {
@@ -512,7 +511,7 @@ impl Monitor {
         self.on_hello(self.common.now, text);
     }
 
-    /// Takes notice of a message that another sentinel has published, wherever.
+    /// Handles another sentinel's hello message, from any source.
     pub fn on_hello(&mut self, now: Millis, text: &str) {
         self.common.now = now;
         let Some(hello) = Hello::parse(text).filter(|hello| hello.id != self.common.me.id) else {
@@ -523,7 +522,7 @@ impl Monitor {
         self.forget_strangers();
     }
 
-    /// Lets go of sentinels that no group knows any more.
+    /// Drops peers that no longer belong to any group.
     fn forget_strangers(&mut self) {
         let known: BTreeSet<NodeId> =
             self.groups.values().flat_map(|group| group.others.keys().copied()).collect();
@@ -544,7 +543,7 @@ fn server<'a>(
     groups.get_mut(name)?.servers.get_mut(&id)
 }
 
-/// Whether a reply to a ping is one of a server that works, or will when it has its data.
+/// Whether a `PING` reply comes from a server that is healthy or only waiting for its data.
 pub(crate) fn is_alive(reply: &Value) -> bool {
     match reply {
         Value::Simple(text) => text == "PONG",

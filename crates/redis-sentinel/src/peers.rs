@@ -1,4 +1,4 @@
-//! The other sentinels: found by what they publish, pinged, told about masters.
+//! Peer sentinels: discovery, pings and hello messages.
 
 use slotward_types::{Millis, NodeId};
 
@@ -8,32 +8,33 @@ use crate::hello::{CHANNEL, Hello};
 use crate::monitor::{Common, Effect, Monitor, Question, Target, To};
 use crate::pulse::Pulse;
 
-/// Most that a group takes note of: messages about them may come from anybody who may publish.
+/// Maximum number of sentinels tracked per group, since any client that may publish can announce
+/// one.
 const SENTINELS_MAX: usize = 100;
 
-/// Another sentinel, whichever groups it watches.
+/// Another sentinel, shared by all groups.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) address: Address,
     pub(crate) pulse: Pulse,
 }
 
-/// What a group knows of another sentinel.
+/// Per-group state of another sentinel.
 #[derive(Debug)]
 pub(crate) struct Other {
     pub(crate) heard_hello: Millis,
     greeted: Option<Millis>,
     pub(crate) down_since: Option<Millis>,
-    /// When it was last asked about the master, and when it answered.
+    /// Times of the last query about the master and of the last reply.
     pub(crate) asked: Option<Millis>,
     pub(crate) answered: Option<Millis>,
-    /// What it answered: whether it holds the master down, and for whom it voted in which epoch.
+    /// Its last reply: whether it considers the master down, and its vote with the epoch.
     pub(crate) holds_down: bool,
     pub(crate) vote: Option<(NodeId, u64)>,
 }
 
 impl Monitor {
-    /// Keeps the connections to the other sentinels, and pings them.
+    /// Maintains the connections to the other sentinels, and pings them.
     pub(crate) fn tend_peers(&mut self) {
         let patience = self.groups.values().map(|group| group.settings.down_after).min();
         let Some(patience) = patience else { return };
@@ -49,11 +50,11 @@ impl Monitor {
 }
 
 impl Group {
-    /// Takes note of another sentinel.
+    /// Adds or updates another sentinel.
     pub(crate) fn meet(&mut self, common: &mut Common, id: NodeId, address: &Address) {
         let now = common.now;
         if !self.others.contains_key(&id) {
-            // Whoever was at this address before is somebody new now: it has lost its id.
+            // A new id at a known address means that the sentinel there lost its old id.
             let gone: Vec<NodeId> = self.others.keys().copied().collect();
             for old in gone {
                 if common.peers.get(&old).is_some_and(|peer| peer.address == *address) {
@@ -92,7 +93,7 @@ impl Group {
         }
     }
 
-    /// Another sentinel has said who the master is.
+    /// Handles another sentinel's hello message.
     pub(crate) fn on_hello(&mut self, common: &mut Common, hello: &Hello) {
         self.meet(common, hello.id, &hello.address);
         common.raise_epoch(hello.epoch);
@@ -114,7 +115,7 @@ impl Group {
         common.remember();
     }
 
-    /// Says who the master is, at every server and to every other sentinel, if it is time to.
+    /// Publishes a hello to every server and peer for which one is due.
     pub(crate) fn say_hello(&mut self, common: &mut Common) {
         let now = common.now;
         let mut hello = Hello {
@@ -152,7 +153,7 @@ impl Group {
         common.peers = peers;
     }
 
-    /// Has everybody told at once.
+    /// Publishes a hello to all servers and peers immediately.
     pub(crate) fn hurry_hello(&mut self, common: &mut Common) {
         self.servers.values_mut().for_each(|server| server.greeted = None);
         self.others.values_mut().for_each(|other| other.greeted = None);

@@ -1,19 +1,19 @@
-//! A connection, and whether there is life at its other end.
+//! Connection state and ping-based liveness tracking.
 
 use slotward_types::Millis;
 
 use crate::monitor::{Common, Effect, LinkId, Question, Target, To};
 
-/// Between the end of a connection and the next attempt.
+/// Delay before reconnecting.
 const RECONNECT_AFTER: Millis = Millis(250);
-/// Requests that may wait for replies: beyond, there is nobody who reads them.
+/// Maximum number of outstanding requests. Beyond it, the peer is assumed not to be reading.
 const PENDING_MAX: u32 = 100;
 
-/// A connection that is there, or on its way, or lost.
+/// A connection that is open, connecting or closed.
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     id: Option<LinkId>,
-    /// Since when it can be used.
+    /// When it was established.
     pub(crate) open_since: Option<Millis>,
     retry_at: Millis,
 }
@@ -23,7 +23,7 @@ impl Connection {
         self.open_since.is_some()
     }
 
-    /// Connects, if it is time to.
+    /// Connects if disconnected and the retry delay has passed.
     pub(crate) fn keep(&mut self, common: &mut Common, connect: impl FnOnce() -> (Target, To)) {
         if self.id.is_none() && common.now >= self.retry_at {
             let (target, to) = connect();
@@ -35,12 +35,12 @@ impl Connection {
         self.open_since = Some(now);
     }
 
-    /// It is gone, whoever ended it.
+    /// Records that the connection was closed, by either side.
     pub(crate) fn on_closed(&mut self, now: Millis) {
         *self = Connection { retry_at: now + RECONNECT_AFTER, ..Connection::default() };
     }
 
-    /// Ends it; the next one is made at once.
+    /// Closes the connection. The next attempt is not delayed.
     pub(crate) fn close(&mut self, common: &mut Common) {
         if let Some(id) = self.id {
             common.disconnect(id);
@@ -49,25 +49,25 @@ impl Connection {
     }
 }
 
-/// The connection for requests, and what the pings say.
+/// The command connection and its ping state.
 #[derive(Debug)]
 pub(crate) struct Pulse {
     pub(crate) link: Connection,
     /// Our address, as the other end sees it.
     pub(crate) here: String,
-    /// Requests without a reply yet.
+    /// Number of outstanding requests.
     pub(crate) pending: u32,
-    /// The oldest ping since the last good reply.
+    /// Time of the oldest ping since the last valid reply.
     pub(crate) unanswered: Option<Millis>,
     pinged: Option<Millis>,
-    /// The last reply to a ping, whatever it said.
+    /// Time of the last ping reply, valid or not.
     pub(crate) replied: Millis,
-    /// The last good one.
+    /// Time of the last valid ping reply.
     pub(crate) heard: Millis,
 }
 
 impl Pulse {
-    /// Who never answers counts as down, too.
+    /// Starts with an outstanding ping, so that an instance that never replies is considered down.
     pub(crate) fn new(now: Millis) -> Pulse {
         Pulse {
             link: Connection::default(),
@@ -80,7 +80,7 @@ impl Pulse {
         }
     }
 
-    /// For how long nothing good has come, although it should have.
+    /// Returns how long a valid reply has been outstanding.
     pub(crate) fn silence(&self, now: Millis) -> Millis {
         match self.unanswered {
             Some(since) => now.since(since),
@@ -89,8 +89,8 @@ impl Pulse {
         }
     }
 
-    /// Ends a connection over which half of the patience has passed without a reply: a new one may
-    /// find another way, or say at once that nobody is there.
+    /// Closes a connection that has had no reply for half of `down_after`: a new one may take
+    /// another route, or fail fast.
     pub(crate) fn give_up_if_stuck(&mut self, common: &mut Common, patience: Millis) {
         let now = common.now;
         let old_enough =
@@ -102,7 +102,7 @@ impl Pulse {
         }
     }
 
-    /// Pings, if it is time to. `ping` is the command's name there.
+    /// Sends a ping if one is due. `ping` is the command's name on the server.
     pub(crate) fn ping(&mut self, common: &mut Common, patience: Millis, ping: &str) {
         let now = common.now;
         let period = patience.min(common.periods.ping);
@@ -122,7 +122,7 @@ impl Pulse {
         }
     }
 
-    /// Sends a request; whether it could.
+    /// Sends a request. Returns whether it was sent.
     pub(crate) fn ask<T: AsRef<str>>(
         &mut self,
         common: &mut Common,

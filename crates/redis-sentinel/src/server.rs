@@ -8,53 +8,53 @@ use crate::info::{Report, Role};
 use crate::monitor::{Common, Ends, Question, Target, To};
 use crate::pulse::{Connection, Pulse};
 
-/// A server of a group, for as long as the group knows it.
+/// Identifies a server within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ServerId(pub(crate) u32);
 
-/// How far a replica is on its way to a new master.
+/// A replica's progress in switching to a new master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reconf {
     None,
-    /// It has been told, at this time.
+    /// `SLAVEOF` was sent at this time.
     Sent(Millis),
-    /// It says that it follows the new master.
+    /// The replica reports the new master.
     InProgress,
-    /// And hears from it.
+    /// Its replication link is up.
     Done,
 }
 
-/// One server.
+/// The state of a monitored server.
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) address: Address,
-    /// Where its name led when it was last connected to.
+    /// The IP address resolved at the last connect.
     pub(crate) ip: Option<String>,
     pub(crate) pulse: Pulse,
-    /// The connection that hears what other sentinels say there.
+    /// The Pub/Sub connection for hello messages.
     pub(crate) ears: Connection,
-    /// The last that came over it.
+    /// Time of the last hello received.
     pub(crate) heard_hello: Millis,
-    /// When we last said something there.
+    /// Time of the last hello sent.
     pub(crate) greeted: Option<Millis>,
-    /// What it last said of itself, when, and the text.
+    /// The last `INFO` reply: parsed, its time, and its text.
     pub(crate) report: Option<Report>,
     pub(crate) info_at: Option<Millis>,
     pub(crate) info: String,
     info_asked: Option<Millis>,
-    /// What it says it is, and since when.
+    /// The reported role, and when it last changed.
     pub(crate) role: Role,
     pub(crate) role_since: Millis,
-    /// Since when it follows whom it follows.
+    /// When its reported master last changed.
     pub(crate) follows_since: Millis,
-    /// Subjectively down since then.
+    /// When it entered SDOWN.
     pub(crate) down_since: Option<Millis>,
-    /// When it last began to be down, also if it is back.
+    /// When it last entered SDOWN, even if it has recovered.
     pub(crate) last_down: Option<Millis>,
-    /// A new process since then, that has not answered a ping well yet.
+    /// When a restart was detected. Cleared by the first `PONG`.
     pub(crate) rebooted: Option<Millis>,
     pub(crate) reconf: Reconf,
-    /// Whether a script that held it up was ended.
+    /// Whether `SCRIPT KILL` was sent.
     pub(crate) killed_script: bool,
 }
 
@@ -82,19 +82,19 @@ impl Server {
         }
     }
 
-    /// Whether it can be told something now.
+    /// Whether it is connected and not down.
     pub(crate) fn is_reached(&self) -> bool {
         self.pulse.link.is_open() && self.down_since.is_none()
     }
 
-    /// Whether it is there, by its name or by its address.
+    /// Whether `address` matches its hostname or IP address, and its port.
     pub(crate) fn is_at(&self, address: &Address) -> bool {
         let host = &address.host;
         self.address.port == address.port
             && (self.address.host == *host || self.ip.as_ref() == Some(host))
     }
 
-    /// Keeps its connections and asks what is due.
+    /// Maintains the connections and sends the periodic requests.
     pub(crate) fn tend(
         &mut self,
         common: &mut Common,
@@ -109,7 +109,7 @@ impl Server {
         };
         self.pulse.give_up_if_stuck(common, settings.down_after);
         self.pulse.link.keep(common, || (Target::Server(group.to_owned(), id), to(false)));
-        // Our own hellos come back over it.
+        // Our own hellos are echoed, so a healthy subscription is never idle.
         let silent = common.now.since(self.heard_hello) > Millis(common.periods.publish.0 * 3);
         let old = self.ears.open_since.is_some_and(|at| {
             common.now.since(at)
@@ -126,15 +126,15 @@ impl Server {
         self.pulse.ping(common, settings.down_after, settings.command("PING"));
     }
 
-    /// Has it describe itself now.
+    /// Sends `INFO` now.
     pub(crate) fn ask_info(&mut self, common: &mut Common, settings: &Settings) {
         if self.pulse.ask(common, Question::Info, &[settings.command("INFO")]) {
             self.info_asked = Some(common.now);
         }
     }
 
-    /// Has it follow somebody, or be a master, and says so in its file; its clients connect anew and find
-    /// the new master. All of that or nothing.
+    /// In one transaction, sets the server's master (or promotes it), rewrites its config file, and
+    /// disconnects its clients so that they discover the new master.
     pub(crate) fn order(
         &mut self,
         common: &mut Common,
@@ -165,13 +165,13 @@ impl Server {
         self.info_asked = None;
     }
 
-    /// Ends its connections; new ones are made at once.
+    /// Closes both connections. They are reopened without delay.
     pub(crate) fn hang_up(&mut self, common: &mut Common) {
         self.pulse.close(common);
         self.ears.close(common);
     }
 
-    /// Whether it has not been down for so long.
+    /// Whether it is up and has not entered SDOWN within `time`.
     pub(crate) fn is_well_for(&self, now: Millis, time: Millis) -> bool {
         self.down_since.is_none() && self.last_down.is_none_or(|at| now.since(at) > time)
     }

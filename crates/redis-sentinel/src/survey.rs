@@ -1,4 +1,5 @@
-//! What a group is made of, for those who may take it over: a log of sentinels that manages Slotward nodes alone.
+//! A group's composition and health, which decide whether the sentinels' Raft group can take it
+//! over. That requires all servers to be Slotward nodes.
 
 use slotward_types::{Millis, NodeId};
 
@@ -8,69 +9,69 @@ use crate::info::Role;
 use crate::monitor::{Common, Monitor};
 use crate::server::Server;
 
-/// Silence after which a server does not belong to its group any more, as far as this question goes.
-/// `SENTINEL RESET` forgets it at once.
+/// Time without a reply after which the survey ignores a server. `SENTINEL RESET` removes it
+/// immediately.
 const GONE_AFTER: Millis = Millis(30_000);
-/// How long a server that was never reached may keep others waiting: its address may be one that only its master
-/// can use.
+/// Maximum wait for a server that was never reached: its address may be reachable only from its
+/// master.
 const UNSEEN_AFTER: Millis = Millis(5_000);
-/// How long a replica that follows another server than the master keeps the log waiting.
+/// Maximum time that a replica of the wrong master delays the takeover.
 const TURNED_AFTER: Millis = Millis(30_000);
-/// What Slotward nodes say in `INFO`, and others do not.
+/// The `INFO` field that identifies a Slotward node.
 const SLOTWARD: &str = "slotward_version:";
 
-/// Of which make the servers are.
+/// The server implementations in a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Makeup {
-    /// Not all of them have described themselves.
+    /// Some servers have not replied to `INFO` yet.
     Unknown,
-    /// All of them are Slotward nodes.
+    /// All servers are Slotward nodes.
     Slotward,
-    /// This one is not.
+    /// This server is not a Slotward node.
     Mixed(Address),
 }
 
-/// A group at this moment.
+/// A snapshot of a group's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Survey {
-    /// Where its master is.
+    /// The master's address.
     pub master: Address,
     /// The Slotward nodes among its replicas that have the master's data.
     pub replicas: Vec<Address>,
-    /// Of which make its servers are.
+    /// The server implementations.
     pub makeup: Makeup,
-    /// Whether its master is well in the eyes of all, and nobody is changing it.
+    /// Whether all sentinels consider the master healthy and no reconfiguration is in progress.
     pub is_calm: bool,
     /// The other sentinels that watch it.
     pub sentinels: Vec<NodeId>,
 }
 
 impl Monitor {
-    /// How a group stands.
+    /// Returns a snapshot of a group's state.
     pub fn survey(&self, now: Millis, name: &str) -> Option<Survey> {
         self.groups.get(name).map(|group| group.survey(&self.common, now))
     }
 
-    /// Whether somebody else is to decide about a group: then it is looked at and nothing else. A failover that has
-    /// told nobody yet is given up.
+    /// Suspends or resumes failover for a group. A held group is only observed. A failover that has
+    /// not reconfigured any server yet is aborted.
     pub fn hold(&mut self, now: Millis, name: &str, held: bool) {
         self.common.now = now;
         if let Some(group) = self.groups.get_mut(name)
             && group.held != held
         {
             group.held = held;
-            // All sentinels are let go at once: those that begin in the same moment would share the votes.
+            // All sentinels resume together, so add jitter to avoid a split vote.
             let wait = self.common.jitter(Millis(500));
             group.next_try = group.next_try.max(now + wait);
             group.act(&mut self.common);
         }
     }
 
-    /// Forgets a group that others watch from now on; whether there was one.
+    /// Removes a group that the Raft group now manages. Returns whether it existed.
     pub fn hand_over(&mut self, name: &str) -> bool {
         let said = self.common.effects.len();
         let is_known = self.remove(name);
-        // Whoever listens hears more of it.
+        // Suppress `-monitor`: subscribers keep receiving this group's events.
         let is_news = |effect: &crate::Effect| matches!(effect, crate::Effect::Say { .. });
         let new = self.common.effects.split_off(said);
         self.common.effects.extend(new.into_iter().filter(|effect| !is_news(effect)));
@@ -87,7 +88,7 @@ impl Group {
         });
         let down = self.others.values().any(|other| other.holds_down);
         let others = self.others.iter().filter(|(_, other)| other.down_since.is_none());
-        // A replica that follows another server would refuse the log. We are about to set it right.
+        // A replica of another master would refuse adoption. It is about to be reconfigured.
         let is_turning = |server: &Server| {
             self.is_astray(server) && now.since(server.follows_since) <= TURNED_AFTER
         };
@@ -129,7 +130,7 @@ fn is_slotward(server: &Server) -> bool {
     server.info.lines().any(|line| line.starts_with(SLOTWARD))
 }
 
-/// Whether a replica has once had all of its master's data, and is not about to get others.
+/// Whether a replica has completed a sync and is not in a full sync now.
 fn has_data(server: &Server) -> bool {
     let is_loading = server.info.lines().any(|line| line.trim_end() == "master_sync_in_progress:1");
     !is_loading && server.report.as_ref().is_some_and(|report| report.offset > 0)

@@ -1,4 +1,4 @@
-//! Who leads a failover: one vote per master and epoch.
+//! Failover leader election: one vote per master and epoch.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +8,18 @@ use crate::Address;
 use crate::group::Group;
 use crate::monitor::{Common, Effect, Monitor};
 
-/// The answer to `SENTINEL IS-MASTER-DOWN-BY-ADDR`.
+/// The reply to `SENTINEL IS-MASTER-DOWN-BY-ADDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// Whether this sentinel holds the master down.
+    /// Whether this sentinel considers the master down.
     pub is_down: bool,
-    /// For whom it last voted, and in which epoch, if it was asked for a vote.
+    /// Its last vote and the vote's epoch, if a vote was requested.
     pub vote: Option<(NodeId, u64)>,
 }
 
 impl Monitor {
-    /// Answers another sentinel that asks about the master at this address, and perhaps for a vote in
-    /// an epoch. The answer may leave when the effects have been performed.
+    /// Handles a peer's query about the master at this address, with an optional vote request. Send
+    /// the reply only after executing the effects.
     pub fn verdict(
         &mut self,
         now: Millis,
@@ -42,7 +42,7 @@ impl Monitor {
 }
 
 impl Group {
-    /// Votes, if we have not voted in this epoch or a later one and the master is older than that.
+    /// Votes if `epoch` is newer than both our last vote and the master's config epoch.
     pub(crate) fn vote_for(&mut self, common: &mut Common, candidate: NodeId, epoch: u64) {
         common.raise_epoch(epoch);
         let newest = self.vote.map_or(0, |(_, epoch)| epoch).max(self.config_epoch);
@@ -55,7 +55,7 @@ impl Group {
         let notify = Some(self.name.clone());
         common.effects.push(Effect::Say { channel: "+vote-for-leader", message, notify });
         if candidate != common.me.id {
-            // It has that long to finish.
+            // Give the candidate time to finish.
             self.next_try = common.now + self.between_attempts(common);
         }
     }
@@ -64,7 +64,8 @@ impl Group {
         Millis(self.settings.failover_timeout.0 * 2) + common.jitter(Millis(1000))
     }
 
-    /// Who has enough votes of this epoch: more than half of all sentinels, and at least the quorum.
+    /// Returns the winner of `epoch`, who needs a majority of all sentinels and at least the
+    /// quorum.
     pub(crate) fn elected(&self, epoch: u64) -> Option<NodeId> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         let votes = self.others.values().map(|other| other.vote).chain([self.vote]);

@@ -1,21 +1,21 @@
-//! The effects of one operation, made ready outside the log's lock.
+//! The effects of one operation, encoded outside the log's lock.
 
 use slotward_resp::encode_command;
 use slotward_types::Slot;
 
-/// A batch that held more gives the memory back.
+/// Buffer capacity retained when a batch is cleared.
 const BYTES_KEPT: usize = 64 << 10;
 
-/// What an operation changed: one slot, or more than readers of single slots may pass over.
+/// The scope of a change, used by readers that filter by slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
     /// Only keys of this slot.
     Slot(Slot),
-    /// Several slots, or the whole keyspace: order counts against everything else.
+    /// Several slots or the whole keyspace. Ordered relative to all other batches.
     Barrier,
 }
 
-/// The commands that one operation propagates, encoded. Several are one transaction.
+/// The encoded commands that one operation propagates. Multiple commands form a transaction.
 #[derive(Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -23,7 +23,7 @@ pub struct Batch {
     target: Option<Target>,
 }
 
-/// One command of a batch: its database, and where it ends in the batch's bytes.
+/// One command of a batch: its database and its end offset in the batch's bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Piece {
     pub(crate) db: u16,
@@ -31,12 +31,12 @@ pub(crate) struct Piece {
 }
 
 impl Batch {
-    /// A batch without commands.
+    /// Creates an empty batch.
     pub fn new() -> Batch {
         Batch::default()
     }
 
-    /// Makes it empty again; ordinary amounts of memory stay for the next operation.
+    /// Clears the batch, retaining a moderate capacity for reuse.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
@@ -49,7 +49,7 @@ impl Batch {
         self.commands.is_empty()
     }
 
-    /// How many commands it has.
+    /// The number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
@@ -69,8 +69,7 @@ impl Batch {
         });
     }
 
-    /// What all commands together change. A batch without commands changes nothing; asking is a
-    /// mistake.
+    /// The combined target of all commands. Panics if the batch is empty.
     pub(crate) fn target(&self) -> Target {
         self.target.expect("a batch that is appended has commands")
     }

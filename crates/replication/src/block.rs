@@ -1,11 +1,11 @@
-//! A fixed piece of the log that one thread appends to while others read it.
+//! A fixed-size block of the log, with one writer and concurrent readers.
 //!
-//! Every byte is stored once and read only after it was published, so the two never meet.
+//! Every byte is written once and read only after it is published, so there is no data race.
 #![allow(unsafe_code)]
 
 use std::cell::UnsafeCell;
 
-/// How many bytes a block holds.
+/// The capacity of a block.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 
 /// `BLOCK_BYTES` bytes from offset `start` of the stream.
@@ -14,12 +14,12 @@ pub(crate) struct Block {
     bytes: Box<[UnsafeCell<u8>]>,
 }
 
-// SAFETY: those who share a block keep to the rules of `store` and `copy_to`, which exclude that a byte is stored while
-// somebody reads it.
+// SAFETY: the contracts of `store` and `copy_to` ensure that no byte is written while it is being
+// read.
 unsafe impl Sync for Block {}
 
 impl Block {
-    /// What a block takes with the counts of its owners and its place in the log.
+    /// Memory usage of a block, including its `Arc` counts and the log's pointer to it.
     pub(crate) const MEMORY_BYTES: usize =
         BLOCK_BYTES + size_of::<Block>() + 2 * size_of::<usize>() + size_of::<usize>();
 
@@ -27,7 +27,7 @@ impl Block {
         Block { start, bytes: (0..BLOCK_BYTES).map(|_| UnsafeCell::new(0)).collect() }
     }
 
-    /// The same memory for another place in the stream. Nobody else may hold the block.
+    /// Reuses the block at another stream offset. Requires exclusive ownership.
     pub(crate) fn reuse(&mut self, start: u64) {
         self.start = start;
     }
@@ -44,7 +44,8 @@ impl Block {
     /// publishes the new end (with release ordering) afterwards.
     pub(crate) unsafe fn store(&self, at: usize, bytes: &[u8]) {
         let place = &self.bytes[at..at + bytes.len()];
-        // SAFETY: the place is as long as the bytes and lies in cells; nobody else looks at it, as the caller promises.
+        // SAFETY: `cells` is a slice of `UnsafeCell`s as long as `bytes`, and the caller guarantees
+        // that no other thread accesses it.
         unsafe {
             place
                 .as_ptr()
@@ -57,10 +58,11 @@ impl Block {
     /// Appends the bytes from `from` to `to` to `out`.
     ///
     /// # Safety
-    /// They have been published.
+    /// The range must have been published.
     pub(crate) unsafe fn copy_to(&self, from: usize, to: usize, out: &mut Vec<u8>) {
         let place = &self.bytes[from..to];
-        // SAFETY: the cells have been filled since the block was made, and nobody changes them, as the caller promises.
+        // SAFETY: the cells were initialized when the block was created, and the caller guarantees
+        // that they are not being written.
         let bytes = unsafe { std::slice::from_raw_parts(place.as_ptr().cast::<u8>(), place.len()) };
         out.extend_from_slice(bytes);
     }

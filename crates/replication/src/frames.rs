@@ -1,4 +1,4 @@
-//! Reading the log batch by batch, for who takes some slots only.
+//! Reads the log batch by batch, for consumers that filter by slot.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use slotward_types::ReplOffset;
 use crate::log::{Frame, Log};
 use crate::reader::{LogReader, ReaderLost};
 
-/// Batches looked up at a time.
+/// Maximum number of frames fetched per read.
 const FRAMES_AT_ONCE: usize = 4096;
 
-/// Reads whole batches, each with what it changes.
+/// Reads whole batches, each with its target.
 pub struct FrameReader {
     log: Arc<Log>,
     reader: LogReader,
@@ -19,23 +19,23 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// A reader from the end of a master's log on. The caller holds the worker barrier.
+    /// Attaches at the end of a master's log. The caller holds the worker barrier.
     pub fn attach(log: &Arc<Log>) -> FrameReader {
         let (reader, _) = log.attach_at_end(true);
         log.record_frames(true);
         FrameReader { log: Arc::clone(log), reader, frames: Vec::new(), bytes: Vec::new() }
     }
 
-    /// Up to where it has read.
+    /// The current read offset.
     pub fn position(&self) -> ReplOffset {
         self.reader.position()
     }
 
-    /// Shows the next batches, none that ends behind `limit`; about so many bytes, but at least one. Gives how
-    /// far that is.
+    /// Visits the next batches that end at or before `limit`: up to `bytes_max` bytes, but at least
+    /// one batch. Returns the new offset.
     ///
     /// # Errors
-    /// When what comes next is no longer there.
+    /// If the log no longer retains the next batch.
     pub fn read(
         &mut self,
         bytes_max: usize,
@@ -67,7 +67,7 @@ impl FrameReader {
         Ok(to)
     }
 
-    /// Ready when there is something to read, or nothing will be any more.
+    /// Ready when data is available or the reader is lost.
     pub fn poll_ready(&self, context: &mut std::task::Context<'_>) -> std::task::Poll<()> {
         self.reader.poll_ready(context)
     }

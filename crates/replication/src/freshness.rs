@@ -1,30 +1,30 @@
-//! How old a replica's data are, by its own clock.
+//! Estimates the staleness of a replica's data, using its own clock.
 
 use slotward_types::{Millis, ReplOffset};
 
-/// Clocks drift apart by at most one part in so many. Stamps that come later than that explains were held up.
+/// Clocks drift by at most 1 part in `DRIFT`. Any further lateness of a stamp counts as delay.
 const DRIFT: u64 = 1000;
 
-/// What the master's stamps tell of the age of a replica's data.
+/// Derives the age of a replica's data from the master's stamps.
 ///
-/// A stamp names a moment of the master's clock and where its log ended then. Clocks begin anywhere; the
-/// stamp that took the shortest way tells how far apart they are. One that waited in a socket, because the
-/// replica or the network stood still, is found to be old.
+/// A stamp holds the master's clock reading and its log end offset. The clocks have arbitrary
+/// origins, so their offset is estimated from the lowest-latency stamp. A stamp that sat in a
+/// socket buffer during a replica or network stall is thus recognized as old.
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// The stamp whose log end has not been applied yet.
     awaited: Option<(u64, ReplOffset)>,
-    /// How far our clock was ahead when the stamp with the shortest way came, and when that was.
+    /// The clock offset measured by the lowest-latency stamp, and its arrival time.
     shortest: Option<(i64, Millis)>,
-    /// How far our clock is ahead at most, as of the last stamp.
+    /// Upper bound on how far our clock is ahead, as of the last stamp.
     ahead: i64,
 }
 
 impl Freshness {
-    /// Stands for the end of the log in the stamps of a master without a lease, which may have a successor. No log ends
-    /// there, and older replicas read it as an offset that they have reached.
+    /// Placeholder log end in the stamps of a master without a lease, which may have been replaced.
+    /// No log ends at this offset, and older replicas treat it as already reached.
     pub const NO_LEASE: ReplOffset = ReplOffset(1);
-    /// At `now`, a stamp came: its master's clock, and the end of its log then.
+    /// Records a stamp received at `now`, with the master's clock reading and log end.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
         let ahead = now.0 as i64 - sent as i64;
         let drifted = self.shortest.map(|(then, at)| then + (now.since(at).0 / DRIFT) as i64);
@@ -37,8 +37,8 @@ impl Freshness {
         }
     }
 
-    /// The replica has applied the log up to here. Gives the moment, by our clock, whose data it has for
-    /// certain, if that is news.
+    /// Records the applied offset. If it reaches the pending stamp, returns the local time as of
+    /// which the data is known to be current.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
         let (sent, _) = self.awaited.take_if(|(_, log_end)| *log_end <= end)?;
         Some(Millis((sent as i64 + self.ahead).max(0) as u64))
@@ -52,14 +52,15 @@ mod tests {
     #[test]
     fn data_are_as_old_as_the_stamp_that_they_reach() {
         let mut fresh = Freshness::default();
-        // Our clock is 5,000 ahead, and the way takes 1 to 3.
+        // Our clock is 5,000 ahead, and the latency is 1 to 3.
         for (now, sent, end, applied, want) in [
             (6_003, 1_000, 10, 10, Some(6_003)),
             (6_101, 1_100, 20, 10, None),
             // The first of the two is still awaited.
             (6_202, 1_200, 30, 20, Some(6_101)),
             (6_302, 1_300, 40, 45, Some(6_301)),
-            // We stood still for a minute: this lay in the socket. Clocks may have drifted by 60.
+            // This stamp sat in the socket during a one-minute stall. Clocks may have drifted by
+            // 60.
             (66_302, 1_400, 50, 50, Some(6_461)),
             (66_303, 61_300, 50, 50, Some(66_303)),
         ] {

@@ -1,7 +1,7 @@
-//! The replica's side of the handshake: what it says, what it makes of the answers.
+//! The replica's side of the replication handshake.
 //!
-//! Every answer is one line. Everything but `PSYNC` is sent at once; `PSYNC` only when the answers
-//! allow it.
+//! Every reply is one line. All commands before `PSYNC` are pipelined; `PSYNC` is sent once their
+//! replies are accepted.
 
 use slotward_resp::encode_command;
 use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
@@ -10,25 +10,25 @@ use crate::history::Resume;
 use crate::payload::Framing;
 use crate::peer::CAPA_COPY;
 
-/// A member of a managed shard, as it presents itself on the link.
+/// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Which run of it.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
     /// The shard's epoch that it follows.
     pub epoch: Epoch,
 }
 
 impl Member {
-    /// How a master of a managed shard answers a member.
+    /// The master's reply to a member of its managed shard.
     pub(crate) fn greeting(&self) -> String {
         format!("+SLOTWARD {} {} {}", self.node, self.incarnation.0, self.epoch)
     }
 }
 
-/// What a replica tells its master.
+/// The parameters a replica sends during the handshake.
 #[derive(Debug, Clone, Default)]
 pub struct Introduction {
     /// The user to authenticate as (`masteruser`).
@@ -37,84 +37,84 @@ pub struct Introduction {
     pub password: Option<Vec<u8>>,
     /// The port that clients of this replica use.
     pub listening_port: u16,
-    /// The address to be shown instead of the connection's.
+    /// The address to announce instead of the connection's.
     pub announced_ip: Option<String>,
-    /// Who it is in the sentinels' eyes, if they manage the shard, and who it takes the master for.
+    /// In a managed shard, this node's identity and the expected master's.
     pub member: Option<(Member, Member)>,
-    /// What it has, if it has something to go on from.
+    /// The position for a partial resync, if any.
     pub resume: Option<Resume>,
-    /// This node was the master and asks the other to become it.
+    /// This node was the master and requests a failover to the peer.
     pub hands_over: bool,
-    /// It only copies: nobody is to count on it, or to wait for it.
+    /// A copy-only replica, which the master never counts or waits for.
     pub is_copy: bool,
 }
 
-/// The version of Valkey that we say we are. Valkey sends hashes with fields that end only to replicas that
-/// name one which has them; to others, it ends the synchronisation. This is the oldest that does, so that
-/// it sends nothing younger.
+/// The Valkey version we announce. Valkey aborts the sync if the data has hash field TTLs and the
+/// replica's version lacks them. This is the oldest version with them, so that no newer format is
+/// sent.
 const VALKEY_VERSION: &[u8] = b"9.0.0";
 
-/// What the master granted.
+/// The type of sync the master granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Granted {
-    /// The whole data set as of `offset` follows in this framing, and then the stream.
+    /// A full sync: the data set as of `offset`, followed by the stream.
     Full {
         /// The master's history.
         id: ReplId,
-        /// Where the stream goes on after the data set.
+        /// The stream offset after the data set.
         offset: ReplOffset,
-        /// How the data set ends.
+        /// The framing of the RDB payload.
         framing: Framing,
     },
-    /// The stream goes on where the replica left off.
+    /// A partial resync from the replica's offset.
     Continue {
-        /// The master's history, if it told one: it may be a new name.
+        /// The master's replication ID, if sent. It may have changed.
         id: Option<ReplId>,
     },
 }
 
-/// Why a handshake came to nothing.
+/// The reason a handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum HandshakeError {
     #[error("Unable to AUTH to MASTER: {0}")]
     Authentication(String),
-    #[error("the master is of another epoch: {0}")]
+    #[error("the master is at a different epoch: {0}")]
     StaleEpoch(String),
-    #[error("the master is no member of a managed shard: {0}")]
+    #[error("the master is not a member of a managed shard: {0}")]
     Unmanaged(String),
-    #[error("another node than the master is at its address: {0}")]
+    #[error("found a different node at the master's address: {0}")]
     OtherMaster(String),
     #[error("the master cannot serve yet: {0}")]
     NotYet(String),
     #[error("the master refused: {0}")]
     Refused(String),
-    #[error("the master answered what makes no sense: {0}")]
+    #[error("unexpected reply from the master: {0}")]
     Nonsense(String),
 }
 
-/// Which answer is awaited.
+/// The next expected reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Awaited {
     Pong,
     Authenticated,
-    /// An answer whose content does not matter: an older master may not know the option.
+    /// A reply that is ignored, since an older master may not know the option.
     Any,
     Membership,
     Sync,
     Payload,
 }
 
-/// A handshake under way.
+/// A handshake in progress.
 pub struct Handshake {
     introduction: Introduction,
-    /// What is still to come before `PSYNC`, last first.
+    /// Replies expected before `PSYNC`, in reverse order.
     awaited: Vec<Awaited>,
     full: Option<(ReplId, ReplOffset)>,
 }
 
 impl Handshake {
-    /// Begins: appends what is to be sent first to `out`.
+    /// Starts the handshake, appending the initial commands to `out`.
     pub fn begin(introduction: Introduction, out: &mut Vec<u8>) -> Handshake {
         let mut awaited = Vec::new();
         let mut say = |awaits: Awaited, words: &[&[u8]]| {
@@ -152,8 +152,7 @@ impl Handshake {
         Handshake { introduction, awaited, full: None }
     }
 
-    /// Takes the next line of the master, without its line end; appends what is to be sent then to
-    /// `out`.
+    /// Handles one reply line, without its terminator. Appends any follow-up command to `out`.
     ///
     /// # Errors
     /// When the master does not grant a synchronisation.
@@ -184,8 +183,7 @@ impl Handshake {
         Ok(None)
     }
 
-    /// The master presents itself too: at an address may live another node than one thinks, or
-    /// another run of it.
+    /// Verifies the master's identity: its address may now belong to another node or incarnation.
     fn check_master(&self, text: String) -> Result<(), HandshakeError> {
         let Some((_, master)) = &self.introduction.member else {
             return Err(HandshakeError::Nonsense(text));
@@ -203,7 +201,7 @@ impl Handshake {
 
     fn say_psync(&self, out: &mut Vec<u8>) {
         let (id, offset) = match self.introduction.resume {
-            // The protocol counts from one: it names the first byte wanted.
+            // `PSYNC` takes the 1-based offset of the first byte needed.
             Some(resume) => (resume.id.to_string(), (resume.next.0 + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
         };
@@ -287,7 +285,7 @@ mod tests {
     #[test]
     fn a_first_synchronisation() {
         let fullresync = format!("+FULLRESYNC {ID} 70");
-        // A server that is no Valkey does not know what a version is for.
+        // Servers other than Valkey reject `REPLCONF version`.
         let lines = ["+PONG", "+OK", "+OK", "-ERR unknown", &fullresync, "", "$120"];
         let (said, got) = talk(Introduction { listening_port: 7001, ..Default::default() }, &lines);
         assert!(said.contains("listening-port\r\n$4\r\n7001"), "{said}");

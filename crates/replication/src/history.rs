@@ -1,21 +1,21 @@
-//! Which history of writes a node holds.
+//! The replication IDs that identify a node's write history.
 //!
-//! A position (id, offset) names one exact sequence of bytes. A promotion gives the continuing
-//! history a new id and keeps the old one beside it, valid up to the offset of the promotion, so
-//! that the other replicas can go on from where they are.
+//! A position (id, offset) identifies one exact byte sequence. A promotion assigns a new ID and
+//! keeps the old one, valid up to the promotion offset, so that the other replicas can partially
+//! resync.
 
 use slotward_types::{ReplId, ReplOffset};
 
-/// Where a reader wants to go on: it holds the first `next` bytes of history `id`.
+/// A resume position: the reader holds the first `next` bytes of history `id`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resume {
-    /// The history.
+    /// The replication ID.
     pub id: ReplId,
-    /// How many of its bytes the reader has.
+    /// The number of bytes the reader already has.
     pub next: ReplOffset,
 }
 
-/// The names of a history.
+/// The current and previous replication IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     id: ReplId,
@@ -23,17 +23,17 @@ pub struct History {
 }
 
 impl History {
-    /// A history of its own that nobody else has a part of.
+    /// Creates a new history, shared with no other node.
     pub fn new(id: ReplId) -> History {
         History { id, second: None }
     }
 
-    /// Its id.
+    /// The current replication ID.
     pub fn id(&self) -> ReplId {
         self.id
     }
 
-    /// The id it had before, and up to which offset that one is valid too.
+    /// The previous ID and the offset up to which it is valid.
     pub fn second(&self) -> Option<Resume> {
         self.second
     }
@@ -49,15 +49,14 @@ impl History {
         ours || before
     }
 
-    /// This node becomes the master of what it holds: what comes after `end` is a history of its
-    /// own, `new_id`.
+    /// Promotes this node: bytes after `end` belong to the new history `new_id`.
     pub(crate) fn promote(&mut self, new_id: ReplId, end: ReplOffset) {
         assert_ne!(new_id, self.id, "a promotion makes a new history");
         self.second = Some(Resume { id: self.id, next: end });
         self.id = new_id;
     }
 
-    /// The master continues this copy, which ends at `end`, under its own `id`.
+    /// Adopts the master's `id` after a partial resync at offset `end`.
     pub(crate) fn adopt(&mut self, id: ReplId, end: ReplOffset) {
         if id != self.id {
             self.second = Some(Resume { id: self.id, next: end });

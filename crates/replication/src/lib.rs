@@ -1,8 +1,8 @@
-//! The shard's byte stream: who has how much of it, and who may continue it.
+//! The replication log and protocol.
 //!
-//! Owns the [`Log`] of a node's effects with its offsets, names ([`History`]) and readers; the
-//! grammar of the link between master and replica on both sides ([`Handshake`], [`Peer`],
-//! [`Payload`], [`Frames`], [`StreamParser`]). Sockets, the data set and time are the server's.
+//! Contains the [`Log`] of a node's effects with its offsets, IDs ([`History`]) and readers, and
+//! both sides of the wire protocol ([`Handshake`], [`Peer`], [`Payload`], [`LinkDecoder`],
+//! [`StreamParser`]). The server provides sockets, the data set and time.
 //!
 //! **Invariants:** a position (history id, offset) names one exact sequence of bytes; a replica keeps
 //! its master's bytes verbatim, so that offsets are common to the shard; the log never delays a

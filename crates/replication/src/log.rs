@@ -1,4 +1,4 @@
-//! The one log of a node: what happened, in order, at global offsets.
+//! The replication log: a node's effects, in order, at shard-wide offsets.
 //!
 //! Appending takes one short mutex, inside the slot lock of the change. Reading takes none except
 //! once per block: the end of the log is published atomically after the bytes are stored.
@@ -18,13 +18,13 @@ use crate::block::{BLOCK_BYTES, Block};
 use crate::history::{History, Resume};
 use crate::reader::{LogReader, Shared};
 
-/// How much of the log is kept.
+/// Retention limits of the log.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention {
-    /// Kept for readers that may come back (`repl-backlog-size`).
+    /// Bytes retained for partial resyncs (`repl-backlog-size`).
     pub backlog_bytes: u64,
-    /// A reader further behind than this is dropped (`client-output-buffer-limit replica`, the hard
-    /// one); none if `None`. Never below `backlog_bytes` in effect.
+    /// Maximum lag before a reader is dropped (the hard `client-output-buffer-limit replica`);
+    /// `None` is unlimited. Effectively at least `backlog_bytes`.
     pub reader_lag_bytes_max: Option<u64>,
 }
 
@@ -34,50 +34,50 @@ impl Default for Retention {
     }
 }
 
-/// One batch in the log, for readers that take some slots only.
+/// One batch in the log, for readers that filter by slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame {
-    /// Where its bytes begin; what lies between frames are `SELECT`s.
+    /// The start offset. Gaps between frames hold `SELECT`s.
     pub start: ReplOffset,
-    /// How many bytes it has.
+    /// The length in bytes.
     pub bytes: u64,
-    /// The database in which its first command runs: the stream is in it where the frame begins, or
-    /// the frame, a transaction, selects it.
+    /// The database of the first command. It is selected before the frame or, for a transaction,
+    /// possibly inside it.
     pub db: u16,
-    /// What it changes.
+    /// The slots it changes.
     pub target: Target,
 }
 
-/// What `INFO` and heartbeats show of a log.
+/// The log state reported by `INFO` and heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogStatus {
-    /// Its names.
+    /// The replication IDs.
     pub history: History,
-    /// Offset of the first byte that is still there.
+    /// Offset of the first retained byte.
     pub first: ReplOffset,
     /// Offset after the last byte.
     pub end: ReplOffset,
-    /// Whether anything is recorded at all.
+    /// Whether the log is recording.
     pub active: bool,
     /// Memory held by the blocks.
     pub memory_bytes: u64,
 }
 
-/// Where a snapshot that was just begun stands in the stream.
+/// The stream position at which a snapshot starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamPoint {
-    /// The history.
+    /// The replication ID.
     pub id: ReplId,
     /// The offset.
     pub offset: ReplOffset,
-    /// The database that the stream is in there, if it does not select one next.
+    /// The selected database, or `None` if a `SELECT` comes next.
     pub db: Option<u16>,
 }
 
 /// The log of a node's effects.
 ///
-/// Inactive until a replica attaches for the first time or the node is managed: nothing is
-/// recorded then, and the offset stands still.
+/// Inactive until the first replica attaches or the node is managed. An inactive log records
+/// nothing and its offset does not advance.
 pub struct Log {
     active: AtomicBool,
     /// Offset after the last byte that readers may copy.
@@ -88,26 +88,26 @@ pub struct Log {
 
 pub(crate) struct State {
     history: History,
-    /// The database that the stream is in; `None` makes the next append select one.
+    /// The stream's selected database; `None` makes the next append emit a `SELECT`.
     db: Option<u16>,
     end: u64,
-    /// Whole blocks that follow each other; all but the last are full.
+    /// Contiguous blocks; all but the last are full.
     pub(crate) blocks: VecDeque<Arc<Block>>,
-    /// First byte that is there: inside the first block, or `end` when there is none.
+    /// First retained offset: inside the first block, or `end` if there are no blocks.
     first: u64,
     readers: Vec<Arc<Shared>>,
     retention: Retention,
     frames: VecDeque<Frame>,
-    /// Who reads frames.
+    /// Number of frame readers.
     frame_readers: usize,
-    /// Stretches (from, to) that say nothing about data, ascending and apart.
+    /// Ranges (from, to) of control commands, sorted and disjoint.
     signals: VecDeque<(u64, u64)>,
-    /// The last stretch that says nothing about data, the choice of a database for it included.
+    /// The latest range without data changes, including its `SELECT`.
     quiet: (u64, u64),
 }
 
 impl Log {
-    /// An inactive log under the name `id`.
+    /// Creates an inactive log with replication ID `id`.
     pub fn new(id: ReplId, retention: Retention) -> Log {
         Log {
             active: AtomicBool::new(false),
@@ -129,15 +129,15 @@ impl Log {
         }
     }
 
-    /// Whether effects are recorded. Asked before a batch is made.
+    /// Whether effects are recorded. Check before building a batch.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.active.load(Relaxed)
     }
 
-    /// Begins to record, as a new history `new_id`: what was not recorded makes the old name
-    /// worthless. Does nothing if the log is active. The caller holds the worker barrier, so that
-    /// no operation is between its effect and its append.
+    /// Starts recording under `new_id`, since unrecorded writes invalidate the old ID. Does nothing
+    /// if already active. The caller holds the worker barrier, so no operation is between its
+    /// effect and its append.
     pub fn activate(&self, new_id: ReplId) {
         let mut state = self.state.lock();
         if !self.active.swap(true, AcqRel) {
@@ -146,16 +146,15 @@ impl Log {
         }
     }
 
-    /// Stops recording and drops what is there. The caller holds the worker barrier.
+    /// Stops recording and discards the contents. The caller holds the worker barrier.
     pub fn deactivate(&self) {
         let mut state = self.state.lock();
         self.active.store(false, Release);
         state.drop_bytes();
     }
 
-    /// Appends the batch, selecting its database first where the stream is in another, as one
-    /// transaction if it has several commands. Gives the offset after it. Does nothing when the log
-    /// is inactive or the batch empty.
+    /// Appends a batch, with a `SELECT` if needed, and as a transaction if it has several commands.
+    /// Returns the new end offset. Does nothing if the log is inactive or the batch is empty.
     ///
     /// Call it under the slot locks of the change.
     pub fn append(&self, batch: &Batch) -> ReplOffset {
@@ -183,8 +182,8 @@ impl Log {
         self.publish(&state)
     }
 
-    /// Appends commands that lie encoded in `input`, each a batch of its own: the slot that it changes, and
-    /// its place there.
+    /// Appends encoded commands, each as its own batch. `commands` gives the slot of each and its
+    /// range in `input`.
     pub fn append_each(
         &self,
         db: u16,
@@ -210,8 +209,8 @@ impl Log {
         self.publish(&state)
     }
 
-    /// Appends bytes of the master as they came, which leave the stream in database `db`. Gives the
-    /// offset after them.
+    /// Appends the master's bytes verbatim; `db` is the database selected after them. Returns the
+    /// new end offset.
     pub fn append_verbatim(&self, bytes: &[u8], db: u16, target: Target) -> ReplOffset {
         let mut state = self.state.lock();
         let start = state.end;
@@ -221,7 +220,7 @@ impl Log {
         self.publish(&state)
     }
 
-    /// Appends a command that concerns only those who follow (`PING`, `REPLCONF GETACK`).
+    /// Appends a control command for replicas (`PING`, `REPLCONF GETACK`).
     pub fn append_signal(&self, batch: &Batch) -> ReplOffset {
         if !self.is_active() || batch.is_empty() {
             return self.end();
@@ -236,7 +235,7 @@ impl Log {
         self.publish(&state)
     }
 
-    /// The same for one of the master, as it came.
+    /// Appends a control command from the master verbatim.
     pub fn append_verbatim_signal(&self, bytes: &[u8], db: u16) -> ReplOffset {
         let mut state = self.state.lock();
         let before = state.end;
@@ -246,8 +245,7 @@ impl Log {
         self.publish(&state)
     }
 
-    /// Appends to `out` the stretches between two offsets that only concern those who follow: a file
-    /// does without them.
+    /// Appends to `out` the ranges of control commands between two offsets. The AOF omits them.
     pub fn signals(
         &self,
         from: ReplOffset,
@@ -275,20 +273,20 @@ impl Log {
         ReplOffset(self.end.load(Acquire))
     }
 
-    /// Where this node would go on if it followed a master.
+    /// The position from which this node would request a partial resync.
     pub fn resume(&self) -> Resume {
         let state = self.state.lock();
         Resume { id: state.history.id(), next: ReplOffset(state.end) }
     }
 
-    /// Offset after the last command about data: what has more of the log holds no more data.
+    /// Offset after the last data change. Only control commands follow it.
     pub fn written(&self) -> ReplOffset {
         let state = self.state.lock();
         let (from, to) = state.quiet;
         ReplOffset(if to == state.end { from } else { state.end })
     }
 
-    /// What there is, for those who show it.
+    /// Returns the log's state, for reporting.
     pub fn status(&self) -> LogStatus {
         let state = self.state.lock();
         LogStatus {
@@ -300,14 +298,14 @@ impl Log {
         }
     }
 
-    /// Changes how much is kept, from the next block on.
+    /// Sets the retention limits, effective from the next block.
     pub fn set_retention(&self, retention: Retention) {
         self.state.lock().retention = retention;
     }
 
     // --- changes of role
 
-    /// This node becomes a master of what it holds: a new history continues the old one.
+    /// Promotes this node to master: a new history continues the old one.
     pub fn promote(&self, new_id: ReplId) {
         let mut state = self.state.lock();
         let end = ReplOffset(state.end);
@@ -315,7 +313,7 @@ impl Log {
         state.db = None;
     }
 
-    /// The master lets this copy go on where it is, under the master's `id`.
+    /// Adopts the master's `id` after a partial resync.
     pub fn adopt(&self, id: ReplId) {
         let mut state = self.state.lock();
         self.active.store(true, Release);
@@ -323,8 +321,8 @@ impl Log {
         state.history.adopt(id, end);
     }
 
-    /// The copy was replaced whole by the master's at `offset` of history `id`. Readers of the old
-    /// one are dropped. The caller holds the worker barrier in which the keyspace is swapped.
+    /// Resets the log to `offset` of history `id` after a full sync, dropping all readers. The
+    /// caller holds the worker barrier in which the keyspace is swapped.
     pub fn restart(&self, id: ReplId, offset: ReplOffset, db: Option<u16>) {
         let mut state = self.state.lock();
         state.drop_bytes();
@@ -339,7 +337,7 @@ impl Log {
 
     // --- readers
 
-    /// A reader that goes on at `from`, if that is in this history and still here.
+    /// Attaches a reader at `from`, if that position is in this history and still retained.
     pub fn attach(self: &Arc<Log>, from: Resume) -> Option<LogReader> {
         let mut state = self.state.lock();
         let here = (state.first..=state.end).contains(&from.next.0);
@@ -349,21 +347,21 @@ impl Log {
         Some(state.attach(self, from.next.0))
     }
 
-    /// A reader from the end on, for a full synchronisation whose snapshot begins now: the caller
-    /// holds the worker barrier. A master's stream selects its database anew from here; a
-    /// replica's stays as its master sends it, so the point tells the database.
+    /// Attaches a reader at the end, for a full sync whose snapshot starts now. The caller holds
+    /// the worker barrier. A master emits a fresh `SELECT` next; a replica relays its stream
+    /// verbatim, so the returned point carries the database.
     pub fn attach_at_end(self: &Arc<Log>, is_master: bool) -> (LogReader, StreamPoint) {
         let mut state = self.state.lock();
         let point = state.mark_end(is_master);
         (state.attach(self, point.offset.0), point)
     }
 
-    /// The same point, for a snapshot whose reader is there already.
+    /// Marks the end for a snapshot whose reader is already attached.
     pub fn mark_end(&self, is_master: bool) -> StreamPoint {
         self.state.lock().mark_end(is_master)
     }
 
-    /// Where the log is, if it records: for a snapshot that nobody reads on from now. The caller holds
+    /// The current position if the log is active, for a snapshot without a reader. The caller holds
     /// the worker barrier.
     pub fn point(&self) -> Option<StreamPoint> {
         let state = self.state.lock();
@@ -372,8 +370,8 @@ impl Log {
         self.is_active().then_some(point)
     }
 
-    /// Begins or ends the recording of frames for one reader of them; the caller that begins holds
-    /// the worker barrier, and reads from the offset that this gives.
+    /// Registers or unregisters a frame reader. To register, hold the worker barrier and read from
+    /// the returned offset.
     pub fn record_frames(&self, wanted: bool) -> ReplOffset {
         let mut state = self.state.lock();
         state.frame_readers =
@@ -384,7 +382,7 @@ impl Log {
         ReplOffset(state.end)
     }
 
-    /// The database that the stream is in where the log ends, if it is in one.
+    /// The database selected at the end of the log, if any.
     pub fn db(&self) -> Option<u16> {
         self.state.lock().db
     }
@@ -416,7 +414,7 @@ impl Log {
     pub(crate) fn detach(&self, shared: &Arc<Shared>) {
         let mut state = self.state.lock();
         state.readers.retain(|other| !Arc::ptr_eq(other, shared));
-        // What was kept for it alone.
+        // Free the blocks retained only for this reader.
         while state.unneeded_block().is_some() {}
     }
 }
@@ -439,7 +437,7 @@ impl State {
         }
     }
 
-    /// Nothing about data has come since this offset.
+    /// Records that the bytes since this offset contain no data changes.
     fn quiet_since(&mut self, before: u64) {
         let from = if self.quiet.1 == before { self.quiet.0 } else { before };
         self.quiet = (from, self.end);
@@ -492,10 +490,10 @@ impl State {
                 let block = self.next_block();
                 self.blocks.push_back(block);
             }
-            let block = self.blocks.back().expect("a block was just made sure of");
+            let block = self.blocks.back().expect("the log has a block with free space");
             let at = (self.end - block.start) as usize;
             let (part, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - at));
-            // SAFETY: the state is locked, and what lies from its end on has not been published.
+            // SAFETY: the state is locked, and bytes from `end` onwards are unpublished.
             #[allow(unsafe_code)]
             unsafe {
                 block.store(at, part);
@@ -505,7 +503,7 @@ impl State {
         }
     }
 
-    /// A block for what comes next, if possible in the memory of one that is no longer kept.
+    /// Returns the next block, reusing an evicted one if possible.
     fn next_block(&mut self) -> Arc<Block> {
         let mut spare = None;
         while let Some(block) = self.unneeded_block() {
@@ -520,8 +518,8 @@ impl State {
         Arc::new(Block::new(self.end))
     }
 
-    /// Takes out the oldest block, if the rest is a whole backlog and no reader needs it; a reader
-    /// that lags too far is dropped instead of heeded.
+    /// Removes the oldest block if the rest covers the backlog and no reader needs it. Drops
+    /// readers that exceed the lag limit.
     fn unneeded_block(&mut self) -> Option<Arc<Block>> {
         let oldest_end = self.blocks.front()?.end();
         // The newest is not full.
@@ -553,8 +551,8 @@ impl State {
     }
 
     fn drop_bytes(&mut self) {
-        // Before the new end is published: a reader loads the end first and then asks whether it
-        // is lost, so it never takes a new offset for one in an old block.
+        // Must precede publishing the new end. A reader loads the end and then checks whether it is
+        // lost, so it never applies a new offset to an old block.
         self.readers.drain(..).for_each(|reader| reader.lose());
         self.blocks.clear();
         self.frames.clear();
@@ -563,7 +561,7 @@ impl State {
     }
 }
 
-/// Readers that wait for more.
+/// Readers waiting for new data.
 #[derive(Default)]
 struct Sleepers {
     count: AtomicUsize,
@@ -576,8 +574,8 @@ impl Sleepers {
         if !wakers.iter().any(|other| other.will_wake(waker)) {
             wakers.push(waker.clone());
         }
-        // The one who sleeps looks at the end once more after this; the one who appends looks at
-        // the count after its append. One of the two sees the other.
+        // The waiter rechecks the end after this, and the writer checks the count after appending,
+        // so a wakeup cannot be lost.
         self.count.store(wakers.len(), SeqCst);
         std::sync::atomic::fence(SeqCst);
     }
@@ -728,7 +726,7 @@ mod tests {
         assert!(status.first.0 > 0, "the oldest went");
         assert!(status.end.0 - status.first.0 >= 100_000, "a whole backlog stayed");
         for (why, id, next, want) in [
-            // First: what is kept beyond the backlog goes when a reader does.
+            // Check this first: blocks beyond the backlog are freed when a reader detaches.
             ("the oldest byte that is there", id(2), status.first.0, true),
             ("missed nothing", id(2), status.end.0, true),
             ("a byte that is gone", id(2), status.first.0 - 1, false),

@@ -1,22 +1,22 @@
-//! What a master sends after it granted a synchronisation: the RDB in one of two framings, and, in a
-//! managed shard, the frames that keep stamps apart from the stream.
+//! Framing of the master's output after the handshake: the RDB payload and, in a managed shard, the
+//! frames that multiplex stamps with the stream.
 
 use memchr::memmem;
 use slotward_types::ReplOffset;
 
 const MARK_BYTES: usize = 40;
 
-/// How the end of the RDB is told.
+/// The way the end of the RDB is delimited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Framing {
-    /// It has this many bytes.
+    /// A length prefix.
     Length(u64),
-    /// These bytes follow it; they were chosen at random.
+    /// A random EOF marker follows the RDB.
     Mark([u8; MARK_BYTES]),
 }
 
 impl Framing {
-    /// The framing that the line `$…` announces, without its line end.
+    /// Parses the `$…` header line, without its terminator.
     pub fn parse(line: &[u8]) -> Option<Framing> {
         let rest = line.strip_prefix(b"$")?;
         match rest.strip_prefix(b"EOF:") {
@@ -26,19 +26,19 @@ impl Framing {
     }
 }
 
-/// Takes the RDB out of what is received.
+/// Extracts the RDB from the received bytes.
 pub struct Payload {
     framing: Framing,
     /// Bytes that may be the beginning of the mark.
     held: Vec<u8>,
-    /// How many bytes were passed on.
+    /// Number of bytes output so far.
     passed: u64,
 }
 
-/// How far a [`Payload`] came with some bytes.
+/// The result of feeding bytes to a [`Payload`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum PayloadProgress {
-    /// All of them were of the payload; more follow.
+    /// The payload is not complete yet.
     More,
     /// The payload is complete; the bytes from this index on come after it.
     Done {
@@ -48,12 +48,12 @@ pub enum PayloadProgress {
 }
 
 impl Payload {
-    /// Nothing received yet.
+    /// Creates a decoder for this framing.
     pub fn new(framing: Framing) -> Payload {
         Payload { framing, held: Vec::new(), passed: 0 }
     }
 
-    /// How many bytes of the RDB were received.
+    /// Number of RDB bytes received.
     pub fn received(&self) -> u64 {
         self.passed
     }
@@ -82,7 +82,7 @@ impl Payload {
                         PayloadProgress::Done { rest: at + MARK_BYTES - held_before }
                     }
                     None => {
-                        // Fewer bytes than the mark has may be its beginning.
+                        // Hold back a tail that could be a prefix of the marker.
                         let sure = self.held.len().saturating_sub(MARK_BYTES - 1);
                         out.extend(self.held.drain(..sure));
                         PayloadProgress::More
@@ -95,7 +95,7 @@ impl Payload {
     }
 }
 
-/// What travels from master to replica in a managed shard, once the RDB or `CONTINUE` is through.
+/// A frame from master to replica in a managed shard, sent after the RDB or `CONTINUE`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LinkEvent<'b> {
     /// Bytes of the stream, verbatim.
@@ -105,19 +105,18 @@ pub enum LinkEvent<'b> {
     Stamp {
         /// The master's clock when it sent, in milliseconds.
         sent: u64,
-        /// The lease that it counts on, in milliseconds.
+        /// The requested lease duration, in milliseconds.
         lease: u64,
-        /// Where its log ended then, or later.
+        /// The master's log end, read at or after that time.
         log_end: ReplOffset,
     },
-    /// Somebody waits for the bytes before: the replica is to acknowledge them as soon as it has
-    /// applied them.
+    /// Requests an acknowledgement as soon as the preceding bytes are applied.
     Ask,
 }
 
-/// Bytes that are no frame; the link is given up.
+/// An invalid frame type. The link must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the master's link is damaged: {0:#04x} where a frame begins")]
+#[error("protocol error on the master link: invalid frame type {0:#04x}")]
 pub struct BadFrame(pub u8);
 
 const FRAME_STREAM: u8 = b'D';
@@ -126,8 +125,8 @@ const FRAME_ASK: u8 = b'A';
 /// Bytes of a stream frame's header: its kind and four bytes of length.
 pub const STREAM_FRAME_HEADER_BYTES: usize = 5;
 
-/// Makes room for a stream frame's header at the end of `out`; the stream's bytes follow it there.
-/// Gives the place for [`end_stream_frame`].
+/// Reserves a stream frame header at the end of `out`. Returns the start of the frame's body, for
+/// [`end_stream_frame`].
 pub fn begin_stream_frame(out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(&[FRAME_STREAM, 0, 0, 0, 0]);
     out.len()
@@ -147,26 +146,26 @@ pub fn push_stamp_frame(out: &mut Vec<u8>, sent: u64, lease: u64, log_end: ReplO
     out.extend_from_slice(&log_end.0.to_be_bytes());
 }
 
-/// Appends a frame that asks for an acknowledgement.
+/// Appends an acknowledgement request.
 pub fn push_ask_frame(out: &mut Vec<u8>) {
     out.push(FRAME_ASK);
 }
 
-/// Takes frames apart as they arrive.
+/// An incremental frame decoder.
 #[derive(Default)]
 pub struct Frames {
-    /// Bytes still to come of a begun stream frame.
+    /// Bytes remaining in the current stream frame.
     stream_left: usize,
-    /// The beginning of a frame whose header is not complete.
+    /// A partially received frame header.
     header: Vec<u8>,
 }
 
 impl Frames {
-    /// Calls `visit` with what `bytes` complete, in order. Bytes of the stream are passed on as they
-    /// arrive, not only when their frame is whole.
+    /// Calls `visit` for each event in `bytes`, in order. Stream bytes are emitted as they arrive,
+    /// even from an incomplete frame.
     ///
     /// # Errors
-    /// When the bytes are no frames.
+    /// On an invalid frame type.
     pub fn feed(
         &mut self,
         mut bytes: &[u8],

@@ -1,5 +1,4 @@
-//! The master's side of a link before the stream: what a replica told with `REPLCONF`, and what is
-//! answered.
+//! The master's side of the handshake: `REPLCONF` options and their replies.
 
 use slotward_resp::Args;
 use slotward_types::{Epoch, Incarnation, ReplOffset};
@@ -7,43 +6,43 @@ use slotward_types::{Epoch, Incarnation, ReplOffset};
 use crate::handshake::Member;
 use crate::history::Resume;
 
-/// What a replica told of itself.
+/// The options a replica announced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The port its clients use; 0 if it told none.
+    /// The replica's client port; 0 if not announced.
     pub listening_port: u16,
-    /// The address it wants to be shown with, instead of the connection's.
+    /// The announced address, shown instead of the connection's.
     pub ip: Option<String>,
-    /// It can take an RDB whose end is told by a mark.
+    /// Supports an RDB delimited by an EOF marker.
     pub takes_mark: bool,
-    /// It understands a new history id in `CONTINUE`.
+    /// Supports a new replication ID in `CONTINUE`.
     pub takes_new_id: bool,
-    /// Who it is in a managed shard; its link is framed then.
+    /// The replica's identity in a managed shard. If set, the link is framed.
     pub member: Option<Member>,
-    /// It reads data sets in Valkey's form: it named a version that does.
+    /// Announced a version that reads Valkey's RDB format.
     pub reads_valkey: bool,
-    /// It only copies: nobody waits for it.
+    /// A copy-only replica, never waited for.
     pub is_copy: bool,
-    /// It wants the data set alone, and not what follows.
+    /// Requested only the RDB, without the stream.
     pub data_set_only: bool,
-    /// What it wants of the data set.
+    /// The requested RDB contents.
     pub wanted: Wanted,
 }
 
-/// What of a data set a replica asked for (`rdb-filter-only`).
+/// The RDB contents a replica requested (`rdb-filter-only`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Wanted {
-    /// All of it.
+    /// The whole data set.
     #[default]
     Everything,
     /// Functions, and no keys.
     Functions,
-    /// No more than what the data set says of itself.
+    /// Only the RDB metadata.
     Nothing,
 }
 
 impl Wanted {
-    /// Reads the words of `rdb-filter-only`, which name what is included.
+    /// Parses the include list of `rdb-filter-only`.
     fn parse(words: &str) -> Result<Wanted, String> {
         let mut wanted = Wanted::Nothing;
         for word in words.split_ascii_whitespace() {
@@ -57,39 +56,39 @@ impl Wanted {
     }
 }
 
-/// The first version of Valkey's with a form of its own.
+/// The first Valkey major version with its own RDB format.
 const VALKEY_MAJOR: u32 = 9;
 
 fn major_version(text: &str) -> u32 {
     text.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
 }
 
-/// The capability by which a replica says that it only copies.
+/// The capability that marks a copy-only replica.
 pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
 
-/// What a `REPLCONF` asks for.
+/// The outcome of a `REPLCONF` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Replconf {
-    /// This line is the answer.
+    /// Reply with this line.
     Answer(String),
-    /// The replica has applied this much; no answer.
+    /// An acknowledgement from the replica; no reply.
     Ack {
-        /// How far it came.
+        /// The applied offset.
         offset: ReplOffset,
         /// The stamp of ours that it echoes, in a managed shard.
         stamp: Option<u64>,
-        /// How much of that it has on disk, if it keeps anything there.
+        /// The fsynced offset, if the replica has an AOF.
         durable: Option<ReplOffset>,
     },
-    /// A replica's client, or a mistake, asks us to acknowledge; no answer.
+    /// A stray acknowledgement request; no reply.
     GetAck,
 }
 
 const OK: &str = "+OK";
 
 impl Peer {
-    /// Takes the options of one `REPLCONF` (the arguments after its name). `ours` is what this node
-    /// is in its shard, if sentinels manage it.
+    /// Handles the arguments of one `REPLCONF`. `ours` is this node's identity, if sentinels manage
+    /// its shard.
     pub fn on_replconf(&mut self, options: Args<'_>, ours: Option<&Member>) -> Replconf {
         if options.is_empty() || !options.len().is_multiple_of(2) {
             return Replconf::Answer("-ERR syntax error".to_owned());
@@ -112,7 +111,7 @@ impl Peer {
                 "capa" if value == "eof" => self.takes_mark = true,
                 "capa" if value == "psync2" => self.takes_new_id = true,
                 "capa" if value.as_bytes() == CAPA_COPY => self.is_copy = true,
-                // What we do not know, we do not use.
+                // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.reads_valkey = major_version(&value) >= VALKEY_MAJOR,
                 "rdb-only" => {
@@ -146,13 +145,14 @@ impl Peer {
         Ok(Replconf::Answer(OK.to_owned()))
     }
 
-    /// A member of the shard presents itself: it must follow the same epoch as we do, whichever of
-    /// us is behind.
+    /// Admits a shard member only if its epoch equals ours.
     fn admit(&mut self, stranger: Stranger, ours: Option<&Member>) -> Result<String, String> {
         let Stranger { node: Some(node), incarnation: Some(incarnation), epoch: Some(epoch) } =
             stranger
         else {
-            return Err("-ERR a member tells its node, incarnation and epoch together".to_owned());
+            return Err(
+                "-ERR a member must send its node, incarnation and epoch together".to_owned()
+            );
         };
         let Some(ours) = ours else {
             return Err("-ERR this node is in no managed shard".to_owned());
@@ -165,7 +165,7 @@ impl Peer {
     }
 }
 
-/// What a member told so far, within one `REPLCONF`.
+/// The identity fields seen so far in one `REPLCONF`.
 #[derive(Default, PartialEq)]
 struct Stranger {
     node: Option<slotward_types::NodeId>,
@@ -179,7 +179,7 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
 
 fn address(text: &str) -> Result<String, String> {
     let plain = text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
-    // It is shown in INFO, where a comma ends it.
+    // `INFO` uses commas as separators.
     if plain && !text.contains(',') {
         Ok(text.to_owned())
     } else {
@@ -191,15 +191,15 @@ fn printable(text: &str) -> String {
     text.chars().take(64).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-/// What `PSYNC id offset` asks for: to go on somewhere, or (`None`) for everything.
+/// Parses `PSYNC id offset` into a resume position, or `None` for a full sync.
 ///
 /// # Errors
-/// When the arguments are none of the command's. The text is the reply.
+/// The error reply, if the offset is not an integer.
 pub fn parse_psync(id: &[u8], offset: &[u8]) -> Result<Option<Resume>, String> {
     let offset: i64 = number(&String::from_utf8_lossy(offset))?;
-    // Anything that is not an id of ours cannot be continued; that is no error.
+    // An unparsable ID is not an error: it forces a full sync.
     let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
-    // The protocol counts from one: it names the first byte wanted.
+    // `PSYNC` takes the 1-based offset of the first byte needed.
     let next = u64::try_from(offset).ok().and_then(|offset| offset.checked_sub(1));
     Ok(id.zip(next).map(|(id, next)| Resume { id, next: ReplOffset(next) }))
 }
@@ -276,7 +276,7 @@ mod tests {
         let got = ask(&mut Peer::default(), &introduce(5), None);
         assert_eq!(got, answer("-ERR this node is in no managed shard"));
         let got = ask(&mut Peer::default(), "slotward-epoch 5", Some(&ours));
-        assert_eq!(got, answer("-ERR a member tells its node, incarnation and epoch together"));
+        assert_eq!(got, answer("-ERR a member must send its node, incarnation and epoch together"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use slotward_types::ReplOffset;
 use crate::block::Block;
 use crate::log::Log;
 
-/// What the log knows of a reader.
+/// Reader state shared with the log.
 pub(crate) struct Shared {
     position: AtomicU64,
     lost: AtomicBool,
@@ -39,18 +39,18 @@ impl Shared {
     }
 }
 
-/// The log no longer has what the reader needs next: it fell too far behind, or the node's history
-/// was replaced. It has to start over.
+/// The reader's position is no longer in the log: it fell too far behind, or the node's history was
+/// replaced. It must start over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the log no longer has what this reader needs next")]
+#[error("the reader's offset is no longer in the replication log")]
 pub struct ReaderLost;
 
-/// Reads the log from some offset on; what it has not read is kept for it, within limits.
+/// A cursor into the log. Unread bytes are retained for it, up to the lag limit.
 pub struct LogReader {
     log: Arc<Log>,
     shared: Arc<Shared>,
     at: u64,
-    /// The block that `at` lies in, once something of it was read.
+    /// The cached block that contains `at`.
     block: Option<Arc<Block>>,
 }
 
@@ -64,13 +64,13 @@ impl LogReader {
         ReplOffset(self.at)
     }
 
-    /// How many bytes are there that it has not read.
+    /// Number of unread bytes.
     pub fn lag_bytes(&self) -> u64 {
         self.log.end().0.saturating_sub(self.at)
     }
 
-    /// From now on everything is kept until this reader has read it. Whoever insists sees to it that
-    /// writes wait when too much gathers.
+    /// Exempts this reader from the lag limit. The caller must apply backpressure to writes when
+    /// the lag grows too large.
     pub fn insist(&self) {
         self.shared.insists.store(true, Relaxed);
     }
@@ -80,13 +80,13 @@ impl LogReader {
         self.shared.lost.load(Acquire)
     }
 
-    /// Appends up to `max` bytes to `out` and says how many; none if it has read everything.
+    /// Appends up to `max` bytes to `out` and returns the count; 0 if caught up.
     ///
     /// # Errors
-    /// When what comes next is no longer there.
+    /// If the log no longer retains the next byte.
     pub fn read(&mut self, max: usize, out: &mut Vec<u8>) -> Result<usize, ReaderLost> {
         let before = out.len();
-        // The end is loaded before the question whether the reader is lost: see `drop_bytes`.
+        // Load the end before checking whether the reader is lost: see `drop_bytes`.
         let end = self.log.end().0;
         while self.at < end && out.len() - before < max {
             // In this order: a block of another history might be filled up to `end` only later.
@@ -99,8 +99,8 @@ impl LogReader {
             let room = (max - (out.len() - before)) as u64;
             let to = end.min(block.end()).min(at.saturating_add(room));
             let (from, until) = ((at - block.start) as usize, (to - block.start) as usize);
-            // SAFETY: the reader was not lost when it had the end and the block, so both are of one history, which
-            // published the end after the bytes.
+            // SAFETY: the reader was not lost after it loaded the end and the block, so both belong
+            // to the same history, which published the end after the bytes.
             #[allow(unsafe_code)]
             unsafe {
                 block.copy_to(from, until, out);
@@ -115,12 +115,12 @@ impl LogReader {
         Ok(out.len() - before)
     }
 
-    /// The block that the next byte lies in.
+    /// The block that contains the next byte.
     fn block(&mut self) -> Result<&Block, ReaderLost> {
         if self.block.as_ref().is_none_or(|block| block.end() <= self.at) {
             self.block = Some(self.log.block_at(self.at).ok_or(ReaderLost)?);
         }
-        Ok(self.block.as_ref().expect("it was just put there"))
+        Ok(self.block.as_ref().expect("set above"))
     }
 
     /// Ready when there is something to read, or the reader is lost.

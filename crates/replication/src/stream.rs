@@ -1,12 +1,11 @@
-//! The master's stream as a replica takes it: whole commands and transactions, and the bytes they
-//! came as.
+//! Parses the replication stream into whole commands and transactions, preserving their raw bytes.
 
 use std::ops::Range;
 
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, ProtocolError, Span};
 use slotward_types::ReplOffset;
 
-/// Bytes of a master that cannot be applied; the link is given up.
+/// An invalid replication stream. The link must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum StreamError {
@@ -16,35 +15,35 @@ pub enum StreamError {
     NoCommand(u8),
     #[error("the master's stream selects database {0}, which this server does not have")]
     BadDatabase(String),
-    #[error("the master's stream is damaged: {0} at the wrong place")]
+    #[error("the master's stream is damaged: unexpected {0}")]
     Misplaced(&'static str),
-    #[error("the master's stream holds one transaction above {0} bytes")]
+    #[error("the master's stream has a transaction larger than {0} bytes")]
     TooLong(usize),
 }
 
-/// Limits of a stream: as long arguments as the master allowed, and a transaction as a whole.
+/// Parser limits. Sizes are limited per unit, since the master already checked each argument.
 #[derive(Debug, Clone, Copy)]
 pub struct StreamLimits {
-    /// Most bytes of one command or transaction.
+    /// Maximum size of one command or transaction.
     pub unit_bytes_max: usize,
-    /// How many databases there are.
+    /// The number of databases.
     pub databases: u16,
-    /// Whether lines that begin with `#` may stand between units, as in a file; they are skipped.
+    /// Whether to skip `#` annotation lines between units, as in an AOF.
     pub annotated: bool,
 }
 
 /// In a rollback file, the annotation before a command or transaction that was part of a slot move.
 pub const SLOT_MOVE_MARK: &[u8] = b"#SLOT-MOVE\r\n";
 
-/// An annotation is shorter; what is longer is damage.
+/// Maximum annotation length. A longer one is treated as corruption.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 
 /// Finds commands and transactions in the master's stream, and tracks its database.
 pub struct StreamParser {
     buffer: Vec<u8>,
-    /// Where in the buffer the current unit begins.
+    /// Buffer index of the current unit.
     start: usize,
-    /// Where in the buffer the next command begins.
+    /// Buffer index of the next command.
     at: usize,
     /// The stream's offset at `start`.
     offset: u64,
@@ -53,22 +52,22 @@ pub struct StreamParser {
     /// The commands of the units: database and index after their last span.
     commands: Vec<(u16, usize)>,
     in_transaction: bool,
-    /// Units that were given out; their spans and commands come first.
+    /// Units returned to the caller; their spans and commands come first.
     found: Vec<Found>,
-    /// What is wrong behind them.
+    /// A parse error after those units.
     failure: Option<StreamError>,
     db: u16,
     ack_wanted: bool,
-    /// The current unit is no more than a sign of life.
+    /// The current unit is only a control command.
     is_signal: bool,
     second: Option<i64>,
     limits: StreamLimits,
 }
 
-/// Where a unit is.
+/// The location of a parsed unit.
 #[derive(Debug)]
 struct Found {
-    /// In the buffer.
+    /// The range in the buffer.
     bytes: Range<usize>,
     commands: Range<usize>,
     end: ReplOffset,
@@ -78,25 +77,25 @@ struct Found {
     second: Option<i64>,
 }
 
-/// One command, or one transaction, that the replica applies as a whole. It may have no commands
-/// (`SELECT`, `PING`), but its bytes count.
+/// A command or transaction that the replica applies atomically. It may have no commands (`SELECT`,
+/// `PING`), but still advances the offset.
 pub struct Unit<'p> {
     buffer: &'p [u8],
     bytes: &'p [u8],
     spans: &'p [Span],
     commands: &'p [(u16, usize)],
-    /// Where its first command begins in `spans`.
+    /// Index of its first command in `spans`.
     first_span: usize,
     /// The stream's offset after it.
     pub end: ReplOffset,
-    /// The database that the stream is in after it.
+    /// The database selected after it.
     pub db: u16,
     /// Whether the master asks for an acknowledgement.
     pub ack_wanted: bool,
-    /// Whether it only concerns the link (`PING`, `REPLCONF`): a file does without it.
+    /// Whether it is a control command (`PING`, `REPLCONF`), which the AOF omits.
     pub is_signal: bool,
-    /// The second of the calendar in which the master wrote it, if it says so (`PING <second>`): what was
-    /// answered before that second is before it, what was sent later behind it.
+    /// The master's Unix time in seconds, from `PING <second>`. Writes acknowledged before that
+    /// second precede this unit; writes sent later follow it.
     pub second: Option<i64>,
 }
 
@@ -106,7 +105,7 @@ impl<'p> Unit<'p> {
         self.bytes
     }
 
-    /// How many commands are to be applied.
+    /// The number of commands to apply.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
@@ -128,13 +127,13 @@ impl<'p> Unit<'p> {
     }
 }
 
-/// Units that follow each other.
+/// Consecutive units.
 pub struct Units<'p> {
     parser: &'p StreamParser,
 }
 
 impl<'p> Units<'p> {
-    /// How many there are.
+    /// The number of units.
     pub fn len(&self) -> usize {
         self.parser.found.len()
     }
@@ -144,24 +143,24 @@ impl<'p> Units<'p> {
         self.parser.found.is_empty()
     }
 
-    /// All of them.
+    /// Iterates over the units.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Unit<'p>> + use<'p> {
         let parser = self.parser;
         parser.found.iter().map(|found| parser.unit(found))
     }
 
-    /// One of them.
+    /// Returns the unit at `index`.
     ///
     /// # Panics
-    /// When there are not so many.
+    /// If `index` is out of bounds.
     pub fn get(&self, index: usize) -> Unit<'p> {
         self.parser.unit(&self.parser.found[index])
     }
 
-    /// The bytes of some of them.
+    /// The raw bytes of a range of units.
     ///
     /// # Panics
-    /// When there are not so many.
+    /// If the range is out of bounds.
     pub fn bytes(&self, which: Range<usize>) -> &'p [u8] {
         match &self.parser.found[which] {
             [] => &[],
@@ -172,7 +171,7 @@ impl<'p> Units<'p> {
 }
 
 impl StreamParser {
-    /// A parser for a stream that goes on at `offset`, in database `db`.
+    /// Creates a parser that starts at `offset`, in database `db`.
     pub fn new(offset: ReplOffset, db: u16, limits: StreamLimits) -> StreamParser {
         StreamParser {
             buffer: Vec::new(),
@@ -193,10 +192,10 @@ impl StreamParser {
         }
     }
 
-    /// Takes what was received.
+    /// Buffers received bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.end_loan();
-        // Moving what is left pays off only once most of the buffer is done.
+        // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
             self.buffer.drain(..self.start);
             self.spans.iter_mut().for_each(|span| span.start -= self.start as u32);
@@ -216,7 +215,7 @@ impl StreamParser {
         self.commands.iter_mut().for_each(|(_, end)| *end -= spans);
     }
 
-    /// The stream's offset up to which units were taken.
+    /// The stream offset after the last returned unit.
     pub fn offset(&self) -> ReplOffset {
         ReplOffset(self.offset)
     }
@@ -224,7 +223,7 @@ impl StreamParser {
     /// The next whole unit; `None` if more bytes are needed.
     ///
     /// # Errors
-    /// When the stream can never be applied from here on.
+    /// If the stream is invalid. The error is permanent.
     pub fn next_unit(&mut self) -> Result<Option<Unit<'_>>, StreamError> {
         Ok(self.next_units(1)?.iter().next())
     }
@@ -232,7 +231,7 @@ impl StreamParser {
     /// The next whole units, at most `max`; none if more bytes are needed.
     ///
     /// # Errors
-    /// When the stream can never be applied from here on.
+    /// If the stream is invalid. The error is permanent.
     pub fn next_units(&mut self, max: usize) -> Result<Units<'_>, StreamError> {
         self.end_loan();
         while self.found.len() < max && self.failure.is_none() {
@@ -243,7 +242,7 @@ impl StreamParser {
             }
         }
         match &self.failure {
-            // What stands before it is good.
+            // Return the valid units before reporting the error.
             Some(error) if self.found.is_empty() => Err(error.clone()),
             _ => Ok(Units { parser: self }),
         }
@@ -273,7 +272,7 @@ impl StreamParser {
         }
     }
 
-    /// Decodes one more command: the index after it, its spans at the end of `spans`.
+    /// Decodes one command, appends its spans to `spans`, and returns its end index.
     fn next_command(&mut self) -> Result<Option<usize>, StreamError> {
         let unit_bytes = self.buffer.len() - self.start;
         match self.buffer.get(self.at) {
@@ -304,7 +303,7 @@ impl StreamParser {
         }
     }
 
-    /// Looks at the command just decoded: control commands take effect here, others are kept.
+    /// Handles the decoded command: control commands take effect here, others are queued.
     fn on_command(&mut self) -> Result<(), StreamError> {
         let begin = self.commands.last().map_or(0, |(_, end)| *end);
         let args = Args::new(&self.buffer, &self.spans[begin..]);

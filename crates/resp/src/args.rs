@@ -1,13 +1,13 @@
-//! A command's arguments: places in the buffer that they were read into.
+//! Command arguments as spans of the read buffer.
 
 use std::ops::{Index, Range};
 
-/// Where one argument lies in its buffer.
+/// The position of an argument in its buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     /// Index of the first byte.
     pub start: u32,
-    /// How many bytes.
+    /// Length in bytes.
     pub len: u32,
 }
 
@@ -27,7 +27,7 @@ impl<'a> Args<'a> {
         Args { buffer, spans }
     }
 
-    /// How many there are, the command's name included.
+    /// Number of arguments, including the command name.
     pub const fn len(&self) -> usize {
         self.spans.len()
     }
@@ -63,13 +63,13 @@ impl<'a> Args<'a> {
             .map(move |span| &buffer[span.start as usize..span.start as usize + span.len as usize])
     }
 
-    /// How many bytes the arguments have together.
+    /// Total length of the arguments in bytes.
     pub fn bytes_total(&self) -> usize {
         self.spans.iter().map(|span| span.len as usize).sum()
     }
 
-    /// The whole command as it was received, if that is what [`encode_command`] writes for it: mostly so,
-    /// and then nobody has to write it again.
+    /// Returns the command's received bytes if they equal the output of [`encode_command`]. They
+    /// usually do, which avoids re-encoding.
     ///
     /// [`encode_command`]: crate::encode_command
     pub fn as_received(&self) -> Option<&'a [u8]> {
@@ -88,22 +88,22 @@ impl<'a> Args<'a> {
         Some(&self.buffer[start..end])
     }
 
-    /// The same for a command that was decoded from exactly these bytes of the buffer: an array is only taken if it is
-    /// written like that.
+    /// Like `as_received`, for a command decoded from exactly this range. The decoder accepts only
+    /// canonical arrays, so fewer checks are needed.
     #[inline]
     pub fn as_decoded(&self, place: Range<usize>) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let bytes = self.buffer.get(place.clone())?;
-        // The first word of an inline command may have a star, too, but nothing before it.
+        // An inline command may also start with `*`, but then nothing precedes its first argument.
         let is_array = bytes.first() == Some(&b'*') && first.start as usize > place.start;
         (is_array && last.start as usize + last.len as usize + 2 == place.end).then_some(bytes)
     }
 
-    /// Where the line begins that ends at `end`, if it is this number behind this sign.
+    /// Returns the start of the line that ends at `end`, if it consists of `sign` and `number`.
     #[inline(always)]
     fn header(&self, end: usize, sign: u8, number: usize) -> Option<usize> {
         let before = &self.buffer[..end];
-        // Nearly all have one or two digits and something before them: one comparison then.
+        // Fast path: a single comparison for one or two digits, if eight bytes are available.
         let (digits, width) = match number {
             0..10 => (0x30 + number, 1),
             10..100 => (0x3030 + number / 10 + ((number % 10) << 8), 2),

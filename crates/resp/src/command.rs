@@ -1,17 +1,17 @@
-//! Finding commands in what a client sent: arrays of bulk strings, or inline lines.
+//! Request decoding: arrays of bulk strings, or inline commands.
 
 use memchr::memchr;
 
 use crate::args::Span;
 
-/// What a client may send before the connection is closed. Every limit is a setting.
+/// Request size limits. A client that exceeds one is disconnected.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Longest argument (`proto-max-bulk-len`).
+    /// Maximum argument size (`proto-max-bulk-len`).
     pub bulk_bytes_max: usize,
-    /// Most arguments in one command.
+    /// Maximum number of arguments per command.
     pub args_max: usize,
-    /// Longest inline command, and longest line that announces a length.
+    /// Maximum length of an inline command or a length header.
     pub inline_bytes_max: usize,
 }
 
@@ -22,12 +22,12 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What a connection may send before it has authenticated, as in Redis.
+    /// Limits for unauthenticated clients, as in Redis.
     pub const UNAUTHENTICATED: Limits =
         Limits { bulk_bytes_max: 16 << 10, args_max: 10, inline_bytes_max: 64 << 10 };
 }
 
-/// Bytes that are no command. The text is what the client is told before it is cut off.
+/// A malformed request. The text is sent to the client before it is disconnected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ProtocolError {
@@ -57,7 +57,7 @@ fn printable(byte: u8) -> char {
     if byte.is_ascii_graphic() || byte == b' ' { byte as char } else { '?' }
 }
 
-/// What [`CommandDecoder::decode`] found.
+/// The result of [`CommandDecoder::decode`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// A whole command; its arguments are in `spans`, and the next one starts at this index. An
@@ -66,18 +66,18 @@ pub enum Decoded {
         /// Index of the first byte after the command.
         end: usize,
     },
-    /// More bytes are needed: at least up to this index, counted like the buffer that was given.
+    /// More input is needed.
     Incomplete {
-        /// Length that the buffer must have before another call can get further.
+        /// Minimum buffer length for the next call to make progress.
         needed: usize,
     },
 }
 
-/// Decodes commands, and remembers within a command how far it came, so that a large one that
-/// arrives in many pieces is not read again from its start with each.
+/// An incremental command decoder. It resumes within a partial command, so large commands are not
+/// rescanned on every read.
 #[derive(Debug, Default)]
 pub struct CommandDecoder {
-    /// Arguments still to come of a command that is begun; `None` between commands.
+    /// The state of a partial command; `None` between commands.
     pending: Option<Pending>,
 }
 
@@ -89,10 +89,10 @@ struct Pending {
 }
 
 impl CommandDecoder {
-    /// Of a command that has begun at the start of `buffer`: what came before its last argument, if that
-    /// is long and has not come whole. 0 otherwise.
+    /// For a partial command at the start of `buffer`, returns the offset of its incomplete
+    /// argument's data if that argument is large. Otherwise returns 0.
     pub fn head_of_argument(&self, buffer: &[u8]) -> usize {
-        /// Less is not worth looking.
+        /// Minimum size of a large argument.
         const LONG: usize = 32 << 10;
         let Some(pending) = self.pending.as_ref().filter(|_| buffer.len() > LONG) else { return 0 };
         let head = line(buffer, pending.at).map_or(0, |(_, next)| next);
@@ -101,15 +101,15 @@ impl CommandDecoder {
 
     /// Decodes the command that starts at `start` of `buffer`.
     ///
-    /// On [`Decoded::Command`] its arguments have been *appended* to `spans`. After
-    /// [`Decoded::Incomplete`] call again with the same command's bytes, more of them, and the same
-    /// `spans`, which hold the arguments found so far (the buffer may have moved: spans count from
-    /// the buffer's start, and `start` must be the same index).
+    /// On [`Decoded::Command`], the arguments have been *appended* to `spans`. After
+    /// [`Decoded::Incomplete`], call again with more data, the same `start` and the same `spans`,
+    /// which hold the arguments decoded so far. The buffer may be reallocated, since spans are
+    /// offsets.
     ///
     /// An inline command is unquoted into `buffer` itself, in place.
     ///
     /// # Errors
-    /// When the bytes can never become a command; the connection is lost then.
+    /// If the input is malformed. The connection must then be closed.
     pub fn decode(
         &mut self,
         buffer: &mut [u8],
@@ -152,11 +152,11 @@ impl CommandDecoder {
     }
 }
 
-/// What ends each line and each argument.
+/// CRLF as a little-endian integer.
 const LINE_BREAK: u64 = 0x0a0d;
 
-/// The length that a line announces behind this sign, and how long the line is, if the length has one or two digits:
-/// nearly all have. The line is in the lowest bytes.
+/// Fast path for the common one- and two-digit lengths. Parses the header in the low bytes of
+/// `line`, and returns its value and its size.
 #[inline]
 fn short_length(line: u64, sign: u8) -> Option<(usize, usize)> {
     let digit = |index: u32| ((line >> (8 * index)) as u8).wrapping_sub(b'0');
@@ -169,14 +169,14 @@ fn short_length(line: u64, sign: u8) -> Option<(usize, usize)> {
         .then(|| (usize::from(first) * 10 + usize::from(second), 5))
 }
 
-/// The eight bytes from `at` on, the first one lowest.
+/// Loads eight bytes at `at` as a little-endian integer.
 #[inline]
 fn word(buffer: &[u8], at: usize) -> Option<u64> {
     buffer.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// The number of arguments that a command announces, and the index after it; or how long the buffer
-/// must get. None for a command without arguments.
+/// Returns a command's argument count and the next index, or the required buffer length. A negative
+/// count is treated as 0.
 #[inline]
 fn decode_count(
     buffer: &[u8],
@@ -211,14 +211,15 @@ fn decode_any_count(
     Ok(Ok((count.max(0) as usize, next)))
 }
 
-/// One `$<length>\r\n<bytes>\r\n`: its span and the index after it, or how long the buffer must get.
+/// Decodes `$<length>\r\n<bytes>\r\n`. Returns its span and the next index, or the required buffer
+/// length.
 #[inline]
 fn decode_bulk(
     buffer: &[u8],
     at: usize,
     limits: &Limits,
 ) -> Result<Result<(Span, usize), usize>, ProtocolError> {
-    // Together with the end of what is before it.
+    // The same load also checks the preceding CRLF.
     if let Some(word) = word(buffer, at - 2)
         && word & 0xffff == LINE_BREAK
         && let Some((len, line)) = short_length(word >> 16, b'$')
@@ -247,7 +248,7 @@ fn decode_any_bulk(
         }
         return Ok(Err(buffer.len() + 1));
     };
-    // Checked before anything is reserved: the number is the client's word, the memory is ours.
+    // The length is untrusted, so validate it before anything is allocated.
     let len = parse_length(line)
         .filter(|len| *len >= 0 && *len < i64::from(u32::MAX))
         .ok_or(ProtocolError::BadBulkLength)? as usize;
@@ -265,7 +266,7 @@ fn decode_any_bulk(
     Ok(Ok((Span { start: start as u32, len: len as u32 }, next)))
 }
 
-/// Checks that what ends before `at` ends as it should.
+/// Checks that CRLF precedes `at`.
 #[inline]
 fn check_end(buffer: &[u8], at: usize) -> Result<(), ProtocolError> {
     if buffer[..at].ends_with(b"\r\n") { Ok(()) } else { Err(ProtocolError::ExpectedLineBreak) }
@@ -279,7 +280,7 @@ fn unauthenticated_or(
     if limits.args_max == Limits::UNAUTHENTICATED.args_max { unauthenticated } else { otherwise }
 }
 
-/// The bytes from `at` to the next `\r` and whatever follows it, and the index after them.
+/// Returns the bytes from `at` through the byte after the next `\r`, and the next index.
 fn line(buffer: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let rest = buffer.get(at..)?;
     // Lengths have few digits; the end of the line is near or not there at all.
@@ -302,8 +303,7 @@ fn too_long_or_incomplete(
     Ok(Decoded::Incomplete { needed: buffer.len() + 1 })
 }
 
-/// A decimal number as it stands after `*` and `$`, with the end of its line. As in Redis it has no more digits than it
-/// needs.
+/// Parses the CRLF-terminated number after `*` or `$`. Leading zeros are rejected, as in Redis.
 fn parse_length(line: &[u8]) -> Option<i64> {
     let (negative, digits) = match line.strip_suffix(b"\r\n")? {
         b"0" => return Some(0),
@@ -323,7 +323,7 @@ fn parse_length(line: &[u8]) -> Option<i64> {
     Some(if negative { -number } else { number })
 }
 
-/// An inline command: words apart by spaces, with the quotes of redis-cli.
+/// Decodes an inline command: space-separated arguments with redis-cli quoting.
 fn decode_inline(
     buffer: &mut [u8],
     start: usize,
@@ -355,7 +355,7 @@ fn decode_inline(
     }
 }
 
-/// Unquotes the word at `at` in place: its length, and the index after its source.
+/// Unquotes the argument at `at` in place. Returns its length and the index after its source.
 fn unquote(buffer: &mut [u8], at: usize, end: usize) -> Result<(usize, usize), ProtocolError> {
     let mut read = at;
     let mut write = at;
@@ -389,7 +389,7 @@ fn unquote(buffer: &mut [u8], at: usize, end: usize) -> Result<(usize, usize), P
     if quote.is_some() { Err(ProtocolError::UnbalancedQuotes) } else { Ok((write - at, read)) }
 }
 
-/// What a backslash inside double quotes stands for, and how many bytes it takes.
+/// Decodes a backslash escape in double quotes. Returns the byte and the escape's length.
 fn escape(bytes: &[u8]) -> (u8, usize) {
     if let [_, b'x', high, low, ..] = bytes
         && let (Some(high), Some(low)) = ((*high as char).to_digit(16), (*low as char).to_digit(16))

@@ -1,11 +1,10 @@
 //! The Redis serialisation protocol, versions 2 and 3.
 //!
-//! Three parts that share nothing but the grammar: [`CommandDecoder`] finds commands in a read
-//! buffer without copying them, [`Reply`] writes replies in the version a client speaks, [`Value`]
-//! is a decoded reply for those of our own parts that act as clients.
+//! There are three independent parts. [`CommandDecoder`] parses commands from a read buffer without
+//! copying, [`Reply`] encodes replies in the client's protocol version, and [`Value`] is a decoded
+//! reply for components that act as clients.
 //!
-//! **Invariant:** nothing is reserved on the word of a peer: a length is checked against a limit
-//! before it becomes an allocation.
+//! **Invariant:** a length from a peer is checked against a limit before any allocation.
 
 mod args;
 mod command;

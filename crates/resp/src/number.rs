@@ -1,7 +1,7 @@
 //! Numbers as Redis prints them.
 
-/// A double as Redis replies it since 8.2: the shortest digits that read back the same, `inf`,
-/// `-inf`, `nan`; with an exponent where Redis's printer begins to use one.
+/// Formats a double as Redis 8.2 and later do: the shortest round-trip digits, `inf`, `-inf` or
+/// `nan`, with the same thresholds for exponent notation.
 pub fn format_double(value: f64) -> String {
     if value.is_nan() {
         return "nan".to_owned();
@@ -12,7 +12,7 @@ pub fn format_double(value: f64) -> String {
     if value == 0.0 {
         return if value.is_sign_negative() { "-0" } else { "0" }.to_owned();
     }
-    // What Redis has room for as an integer it prints as one.
+    // Redis prints whole numbers in this range as integers.
     const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
     if value.fract() == 0.0 && value.abs() <= INTEGER_MAX {
         return format!("{value}");
@@ -21,7 +21,7 @@ pub fn format_double(value: f64) -> String {
     let (mantissa, exponent) = shortest.split_once('e').expect("{:e} prints an exponent");
     let exponent: i32 = exponent.parse().expect("{:e} prints a decimal exponent");
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // How many digits stand behind the point, or, if negative, zeros before it.
+    // Number of fractional digits or, if negative, of trailing integer zeros.
     let behind = digits - 1 - exponent;
     let plain =
         if behind > 0 { behind < 7 || exponent.abs() < 4 } else { exponent.abs() < digits + 7 };

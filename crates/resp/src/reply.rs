@@ -1,4 +1,4 @@
-//! Writing replies, in the protocol version that the client speaks.
+//! Reply encoding for RESP2 and RESP3.
 
 use crate::args::Args;
 use crate::number::format_double;
@@ -6,7 +6,7 @@ use crate::number::format_double;
 /// The protocol version of a connection (`HELLO`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
-    /// RESP2, what a connection starts with.
+    /// RESP2, the initial protocol of a connection.
     #[default]
     Resp2,
     /// RESP3.
@@ -23,13 +23,13 @@ pub struct Reply {
     protocol: Protocol,
 }
 
-/// The place of an array length that is not yet known.
+/// The position of a header whose length is not yet known.
 #[must_use]
 #[derive(Debug, Clone, Copy)]
 pub struct Deferred(usize);
 
 impl Reply {
-    /// Room for replies in `protocol`, written after what `buffer` already holds.
+    /// Creates a writer that appends `protocol` replies to `buffer`.
     pub fn new(buffer: Vec<u8>, protocol: Protocol) -> Self {
         Reply { buffer, protocol }
     }
@@ -39,17 +39,17 @@ impl Reply {
         self.protocol
     }
 
-    /// Replies from now on are written in this version.
+    /// Sets the protocol version for subsequent replies.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
-    /// What has been written so far.
+    /// The bytes written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// How many bytes have been written so far.
+    /// Number of bytes written so far.
     pub fn len(&self) -> usize {
         self.buffer.len()
     }
@@ -59,13 +59,13 @@ impl Reply {
         self.buffer.is_empty()
     }
 
-    /// Takes back what was written after the first `len` bytes (`CLIENT REPLY OFF`, a command that
-    /// turned into an error midway).
+    /// Discards everything after the first `len` bytes, for `CLIENT REPLY OFF` or a command that
+    /// fails midway.
     pub fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
     }
 
-    /// The buffer, with what was written, to be sent or lent again.
+    /// Returns the buffer for sending or reuse.
     pub fn into_buffer(self) -> Vec<u8> {
         self.buffer
     }
@@ -75,7 +75,7 @@ impl Reply {
         &mut self.buffer
     }
 
-    /// Bytes that are RESP already.
+    /// Appends pre-encoded RESP.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -108,7 +108,7 @@ impl Reply {
         self.prefixed(b':', number);
     }
 
-    /// An integer without sign; beyond 63 bits RESP3's big number, in RESP2 a bulk string.
+    /// An unsigned integer. Above `i64::MAX`, a big number in RESP3 and a bulk string in RESP2.
     #[inline]
     pub fn unsigned(&mut self, number: u64) {
         if let Ok(number) = i64::try_from(number) {
@@ -126,7 +126,7 @@ impl Reply {
         }
     }
 
-    /// A string of any bytes.
+    /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.prefixed(b'$', bytes.len() as i64);
@@ -140,7 +140,7 @@ impl Reply {
         self.bulk(digits.format(number).as_bytes());
     }
 
-    /// Nothing: the null of RESP3, the null bulk string of RESP2.
+    /// A null; in RESP2 the null bulk string.
     #[inline]
     pub fn null(&mut self) {
         match self.protocol {
@@ -149,7 +149,7 @@ impl Reply {
         }
     }
 
-    /// Nothing, where RESP2 has the null array (`EXEC` after a change, `BLPOP` timed out).
+    /// A null; in RESP2 the null array (aborted `EXEC`, `BLPOP` timeout).
     pub fn null_array(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"*-1\r\n"),
@@ -203,7 +203,7 @@ impl Reply {
         }
     }
 
-    /// A truth value; in RESP2 the integer 1 or 0.
+    /// A boolean; in RESP2 the integer 1 or 0.
     pub fn boolean(&mut self, value: bool) {
         match (self.protocol, value) {
             (Protocol::Resp2, _) => self.integer(i64::from(value)),
@@ -212,7 +212,7 @@ impl Reply {
         }
     }
 
-    /// A text to be shown as it is, with its three-letter format; in RESP2 a bulk string.
+    /// A verbatim string with its three-letter format; in RESP2 a bulk string.
     pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
@@ -227,22 +227,22 @@ impl Reply {
         }
     }
 
-    /// Begins an array whose length is told later with [`Reply::set_len`].
+    /// Begins an array whose length is set later with [`Reply::set_len`].
     pub fn deferred_array(&mut self) -> Deferred {
         Deferred(self.buffer.len())
     }
 
-    /// Puts an array header of `len` elements where `at` was taken.
+    /// Inserts an array header of `len` elements at `at`.
     pub fn set_len(&mut self, at: Deferred, len: usize) {
         self.insert_header(at, b'*', len);
     }
 
-    /// Puts a set header of `len` members where `at` was taken; in RESP2 an array.
+    /// Inserts a set header of `len` members at `at`; in RESP2 an array.
     pub fn set_set_len(&mut self, at: Deferred, len: usize) {
         self.insert_header(at, if self.protocol == Protocol::Resp3 { b'~' } else { b'*' }, len);
     }
 
-    /// Puts a map header of `pairs` pairs where `at` was taken; in RESP2 a flat array.
+    /// Inserts a map header of `pairs` pairs at `at`; in RESP2 a flat array.
     pub fn set_map_len(&mut self, at: Deferred, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.insert_header(at, b'*', pairs * 2),
@@ -258,7 +258,7 @@ impl Reply {
         self.buffer.splice(at.0..at.0, header);
     }
 
-    /// A line with a number. Most are the lengths of short strings, and are written in one piece.
+    /// Writes a type byte and a number, with a fast path for the common values below 100.
     #[inline(always)]
     fn prefixed(&mut self, kind: u8, number: i64) {
         let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
@@ -279,7 +279,7 @@ impl Reply {
     }
 }
 
-/// Appends a command in the form that clients, masters and append-only files use.
+/// Appends a command as a RESP array, the format of requests, replication and the AOF.
 pub fn encode_command<'a, I>(out: &mut Vec<u8>, args: I)
 where
     I: IntoIterator<Item = &'a [u8]>,
@@ -299,7 +299,7 @@ where
     }
 }
 
-/// How many bytes [`encode_command`] appends for these arguments.
+/// Number of bytes that [`encode_command`] appends for these arguments.
 pub fn encoded_len(args: Args<'_>) -> usize {
     let line = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
     line(args.len()) + args.iter().map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>()

@@ -1,34 +1,34 @@
-//! Replies as a connection brings them: in pieces, or several at once.
+//! Incremental decoding of partial and pipelined replies.
 
 use crate::value::{InvalidReply, Value, decode};
 
-/// What a client has received, and takes replies from.
+/// A client's receive buffer and reply decoder.
 #[derive(Debug)]
 pub struct ReplyDecoder {
     buffer: Vec<u8>,
-    /// Index of the first byte that is not taken.
+    /// Index of the first unconsumed byte.
     at: usize,
-    /// With fewer bytes than these the next reply cannot be complete, so it need not be looked at again: else a long
-    /// one would be decoded from its beginning with every piece that arrives.
+    /// Lower bound on the next reply's size. Avoids decoding a large reply from its start on every
+    /// read.
     needed: usize,
     reply_bytes_max: usize,
 }
 
 impl ReplyDecoder {
-    /// For replies of up to so many bytes.
+    /// Creates a decoder for replies of up to `reply_bytes_max` bytes.
     pub fn new(reply_bytes_max: usize) -> ReplyDecoder {
         ReplyDecoder { buffer: Vec::new(), at: 0, needed: 0, reply_bytes_max }
     }
 
-    /// Where what arrives is to be added.
+    /// The buffer to append received data to.
     pub fn buffer_mut(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
     }
 
-    /// Takes the next reply; `None` if it has not arrived whole.
+    /// Returns the next reply, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// When what has arrived can never become a reply, or only one that is too long.
+    /// If the reply is malformed or too large.
     pub fn decode(&mut self) -> Result<Option<Value>, InvalidReply> {
         let received = &self.buffer[self.at..];
         if received.len() >= self.needed {
@@ -46,7 +46,7 @@ impl ReplyDecoder {
         Ok(None)
     }
 
-    /// What has arrived and was not taken.
+    /// Returns the unconsumed bytes.
     pub fn into_rest(mut self) -> Vec<u8> {
         self.buffer.split_off(self.at)
     }

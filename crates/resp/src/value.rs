@@ -1,5 +1,4 @@
-//! Decoded replies, for those of our own parts that are clients: the replica link, the operator
-//! commands, tests.
+//! Decoded replies, for components that act as clients: the replica link, the CLI and tests.
 
 use memchr::memchr;
 
@@ -21,27 +20,27 @@ pub enum Value {
     Push(Vec<Value>),
 }
 
-/// Bytes that are no reply, or one that is larger or deeper than we accept.
+/// A reply that is malformed, too large or too deeply nested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the peer sent what is no valid reply")]
+#[error("the peer sent an invalid reply")]
 pub struct InvalidReply;
 
 const DEPTH_MAX: usize = 32;
 const BULK_BYTES_MAX: i64 = 512 << 20;
 const ELEMENTS_MAX: i64 = 1 << 24;
-/// What the shortest value takes: `_` and the end of its line, of which we do without the `\r`.
+/// Size of the shortest value: `_\n`, since the `\r` is optional here.
 const VALUE_BYTES_MIN: usize = 2;
 
-/// Decodes the reply at the start of `buffer`: the value and how many bytes it took, or `None` if
-/// more are needed.
+/// Decodes the reply at the start of `buffer`. Returns the value and its encoded length, or `None`
+/// if it is incomplete.
 ///
 /// # Errors
-/// When the bytes can never become a reply.
+/// If the reply is malformed.
 pub fn decode_value(buffer: &[u8]) -> Result<Option<(Value, usize)>, InvalidReply> {
     decode(buffer, &mut 0)
 }
 
-/// The same. If more is needed, `needed` becomes how long the buffer has to be at least.
+/// Like `decode_value`, but sets `needed` to the minimum buffer length if the reply is incomplete.
 pub(crate) fn decode(
     buffer: &[u8],
     needed: &mut usize,
@@ -146,7 +145,7 @@ fn collection(
     len: usize,
 ) -> Result<Option<Value>, InvalidReply> {
     let count = if kind == b'%' { len * 2 } else { len };
-    // Grows with what really arrives; the announced length alone reserves nothing.
+    // Grow as elements arrive; never allocate based on the declared length.
     let mut items = Vec::new();
     for index in 0..count {
         match value(buffer, at, needed, depth + 1)? {

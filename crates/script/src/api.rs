@@ -1,4 +1,4 @@
-//! The table `redis`.
+//! The `redis` table.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -14,7 +14,7 @@ use crate::sandbox::{push_names, set_function};
 use crate::text::Sha;
 use crate::{failure, result};
 
-/// The version that scripts are told, as `INFO` says it.
+/// The version reported to scripts; matches `INFO`.
 const VERSION: &CStr = c"8.2.3";
 const VERSION_NUMBER: f64 = 0x0008_0203 as f64;
 
@@ -39,16 +39,16 @@ const NUMBERS: &[(&CStr, f64)] = &[
 const LEVELS: &[(&CStr, f64)] =
     &[(c"LOG_DEBUG", 0.0), (c"LOG_VERBOSE", 1.0), (c"LOG_NOTICE", 2.0), (c"LOG_WARNING", 3.0)];
 
-/// Puts the table among the globals.
+/// Registers the table as a global.
 ///
 /// # Safety
-/// In a protected call, before any script.
+/// Must run in a protected call, before any script.
 pub(crate) unsafe fn add(state: *mut lua_State) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 32);
         for (name, function) in [(c"call", call as lua_CFunction), (c"pcall", pcall)] {
-            // In the place of the globals, which only `entry` has.
+            // Placeholder for the globals upvalue, which only `entry` has.
             ffi::lua_pushnil(state);
             push_names(state);
             ffi::lua_pushcclosure(state, function, result::NAMES.len() as c_int + 1);
@@ -64,7 +64,7 @@ pub(crate) unsafe fn add(state: *mut lua_State) {
 }
 
 unsafe fn set_numbers(state: *mut lua_State, numbers: &[(&CStr, f64)]) {
-    // SAFETY: as the callers say.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         for (name, number) in numbers {
             ffi::lua_pushnumber(state, *number);
@@ -73,12 +73,13 @@ unsafe fn set_numbers(state: *mut lua_State, numbers: &[(&CStr, f64)]) {
     }
 }
 
-/// Puts what libraries have already while they are loaded into the table on top of the stack.
+/// Adds the part of the API that is available while a library loads to the table on top of the
+/// stack.
 ///
 /// # Safety
 /// As for [`add`].
 pub(crate) unsafe fn add_log(state: *mut lua_State) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         set_function(state, c"log", log);
         set_numbers(state, LEVELS);
@@ -88,9 +89,10 @@ pub(crate) unsafe fn add_log(state: *mut lua_State) {
     }
 }
 
-// What follows is called by Lua. Nothing in these frames has to be dropped when an error is raised.
+// The functions below are called by Lua. Their frames hold nothing that needs dropping when an
+// error is raised.
 
-/// `redis.call`: an error of the command is one of the script.
+/// `redis.call`: raises a command's error.
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -101,7 +103,7 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `redis.pcall`: an error of the command is a value.
+/// `redis.pcall`: returns a command's error as a value.
 unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -110,7 +112,7 @@ unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Runs a command and leaves its reply on the stack. Whether it is an error.
+/// Runs a command and pushes its reply. Returns whether the reply is an error.
 unsafe fn command(state: *mut lua_State) -> bool {
     // SAFETY: see above.
     unsafe {
@@ -123,7 +125,7 @@ unsafe fn command(state: *mut lua_State) -> bool {
             failure::push(state, b"C stack overflow");
             return true;
         }
-        // Makes room for the reply.
+        // Free stack space for the reply.
         ffi::lua_settop(state, 0);
         Shared::call(shared);
         if (*shared).debugger.is_some() {
@@ -177,7 +179,7 @@ unsafe fn gather(state: *mut lua_State, shared: *mut Shared) -> Result<(), &'sta
     }
 }
 
-/// Writes a number as Redis hands it to commands.
+/// Formats a number as Redis does for command arguments.
 pub(crate) fn write_number(text: &mut Vec<u8>, number: f64) {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     if number.fract() == 0.0 && number.abs() < EXACT && (number != 0.0 || number.is_sign_positive())
@@ -297,7 +299,7 @@ unsafe extern "C-unwind" fn yes(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Whether there is a debugger that will stop at the next line.
+/// `redis.breakpoint`: stops at the next line. Returns whether a debugger is attached.
 unsafe extern "C-unwind" fn breakpoint(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {

@@ -1,5 +1,5 @@
-//! Functions of Lua's own that are replaced: those that go past metatables, and those with which a
-//! script of Lua 5.1 can bring the process down.
+//! Replacements for Lua builtins that bypass metatables or would let a Lua 5.1 script crash the
+//! process.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -11,10 +11,10 @@ use crate::machine::{current, has_stack};
 use crate::sandbox::{is_protected, push_real, set_function};
 
 const READ_ONLY: &[u8] = b"Attempt to modify a readonly table";
-/// Longest text that is compiled: the compiler of Lua 5.1 counts in 31 bits.
+/// Maximum source size: the Lua 5.1 compiler uses 31-bit counters.
 const CODE_BYTES_MAX: usize = 64 << 20;
 
-/// Functions in tables that get a check before them.
+/// Library functions that are wrapped with a check.
 const CHECKED: &[(&CStr, &CStr, lua_CFunction)] = &[
     (c"table", c"insert", changes_table),
     (c"table", c"remove", changes_table),
@@ -25,12 +25,12 @@ const CHECKED: &[(&CStr, &CStr, lua_CFunction)] = &[
     (c"coroutine", c"wrap", wrap),
 ];
 
-/// Replaces functions in Lua's own tables.
+/// Replaces functions in Lua's standard library tables.
 ///
 /// # Safety
-/// In a protected call, before any script.
+/// Must run in a protected call, before any script.
 pub(crate) unsafe fn replace(state: *mut lua_State) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         for (table, name, check) in CHECKED {
             ffi::lua_getfield(state, ffi::LUA_GLOBALSINDEX, table.as_ptr());
@@ -49,12 +49,12 @@ pub(crate) unsafe fn replace(state: *mut lua_State) {
     }
 }
 
-/// Adds replaced globals to the table at an index.
+/// Adds the replacement globals to the table at `index`.
 ///
 /// # Safety
-/// In a protected call, before any script.
+/// Must run in a protected call, before any script.
 pub(crate) unsafe fn add_globals(state: *mut lua_State, index: c_int) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_pushvalue(state, index);
         for (name, function) in [
@@ -81,16 +81,17 @@ pub(crate) unsafe fn add_globals(state: *mut lua_State, index: c_int) {
     }
 }
 
-/// Goes on with the function that was replaced, as if it had been called itself.
+/// Delegates to the original function, as if it had been called directly.
 unsafe fn go_on(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua has called us with its arguments; the upvalue is a function in C without its own.
+    // SAFETY: Lua called us with the original's arguments; the upvalue is a C function without
+    // upvalues.
     unsafe {
         let replaced = ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1));
         replaced.expect("a function was replaced")(state)
     }
 }
 
-// What follows is called by Lua. Nothing in these frames has to be dropped.
+// The functions below are called by Lua. Their frames hold nothing that needs dropping.
 
 pub(crate) unsafe extern "C-unwind" fn refuse(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
@@ -112,7 +113,7 @@ pub(crate) unsafe extern "C-unwind" fn unknown_global(state: *mut lua_State) -> 
     }
 }
 
-/// As `pcall`; the error of a command is given back as its text, which is what it was before Redis 7.
+/// Like `pcall`, but returns a command error as a string, as Redis did before version 7.
 unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -139,8 +140,8 @@ unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     }
 }
 
-/// As `xpcall`; but the handler is called when the function has ended. Lua calls it inside, where nothing
-/// could end it if the error came from our watch.
+/// Like `xpcall`, but calls the handler after unwinding. Lua calls it at the error site, where it
+/// could not be killed if the error came from our hook.
 unsafe extern "C-unwind" fn xpcall(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -248,7 +249,7 @@ unsafe extern "C-unwind" fn changes_table(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Nothing, many times, is nothing; Lua would count.
+/// Short-circuits `string.rep` for the empty string; Lua would loop for the full count.
 unsafe extern "C-unwind" fn repeats(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -261,7 +262,7 @@ unsafe extern "C-unwind" fn repeats(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Lua 5.1 counts how deep calls go in each coroutine anew.
+/// Checks the native stack, because Lua 5.1 tracks call depth per coroutine.
 unsafe extern "C-unwind" fn goes_deeper(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -273,7 +274,8 @@ unsafe extern "C-unwind" fn goes_deeper(state: *mut lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
-    // SAFETY: see above. What Lua's own function returns has the coroutine as its only upvalue.
+    // SAFETY: see above. The closure returned by the original has the coroutine as its only
+    // upvalue.
     unsafe {
         go_on(state);
         ffi::lua_getupvalue(state, -1, 1);
@@ -295,7 +297,7 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
     }
 }
 
-/// The number of values is computed with 32 bits, which may overflow.
+/// Guards `unpack`, whose 32-bit result count can overflow.
 unsafe extern "C-unwind" fn unpacks(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -316,7 +318,7 @@ unsafe extern "C-unwind" fn unpacks(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn sets_environment(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        // The globals of all scripts.
+        // Level 0 is the global environment shared by all scripts.
         if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER && ffi::lua_tonumber(state, 1) < 1.0 {
             complain(state, READ_ONLY);
         }
@@ -335,7 +337,7 @@ unsafe extern "C-unwind" fn collect_garbage(state: *mut lua_State) -> c_int {
                 let rest = f64::from(ffi::lua_gc(state, ffi::LUA_GCCOUNTB, 0)) / 1024.0;
                 f64::from(ffi::lua_gc(state, ffi::LUA_GCCOUNT, 0)) + rest
             }
-            // How memory is collected is not for one script to say.
+            // Scripts may not tune the shared garbage collector.
             _ => 0.0,
         };
         ffi::lua_pushnumber(state, number);
@@ -343,7 +345,8 @@ unsafe extern "C-unwind" fn collect_garbage(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Compiles the text on top of the stack, under a name; `nil` and what is wrong, if something is.
+/// Compiles the source on top of the stack as `name`. On failure, returns `nil` and the error
+/// message.
 unsafe fn compile(state: *mut lua_State, name: &CStr) -> c_int {
     // SAFETY: see above. The text stays on the stack.
     unsafe {
@@ -368,7 +371,7 @@ unsafe fn compile(state: *mut lua_State, name: &CStr) -> c_int {
 }
 
 unsafe extern "C-unwind" fn compile_protected(state: *mut lua_State) -> c_int {
-    // SAFETY: both are pointers that the caller, `compile`, holds on to.
+    // SAFETY: the caller, `compile`, keeps both pointers valid.
     unsafe {
         let code = *ffi::lua_touserdata(state, 1).cast::<&[u8]>();
         load_text(state, code, CStr::from_ptr(ffi::lua_touserdata(state, 2).cast()));
@@ -387,8 +390,8 @@ unsafe extern "C-unwind" fn load_string(state: *mut lua_State) -> c_int {
     }
 }
 
-/// The pieces are put together first: the compiler of Lua 5.1 does not expect that things happen while
-/// it reads.
+/// Concatenates all pieces first: the Lua 5.1 compiler is not safe against code running while it
+/// reads.
 unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -423,10 +426,10 @@ unsafe extern "C-unwind" fn clock(state: *mut lua_State) -> c_int {
     }
 }
 
-/// The generator of `lrand48`: the same numbers after the same seed everywhere, Redis's.
+/// The `lrand48` generator: a given seed yields the same sequence as in Redis, on every platform.
 unsafe fn next_random() -> f64 {
     const MAX: u64 = i32::MAX as u64;
-    // SAFETY: a script runs.
+    // SAFETY: a script is running.
     let random = unsafe { &mut (*current()).random };
     *random = random.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & 0xffff_ffff_ffff;
     ((*random >> 17) % MAX) as f64 / MAX as f64

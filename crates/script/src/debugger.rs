@@ -1,10 +1,10 @@
-//! Stepping through a script, as `redis-cli --ldb` asks for it.
+//! The Lua debugger behind `redis-cli --ldb`.
 //!
-//! A script stands still at a line until its client says how it goes on. What the client is shown are
-//! lines of text, in the words that tools know from Redis's debugger.
+//! A script is suspended at a line until its client resumes it. Output is lines of text in the
+//! format that tools expect from Redis's debugger.
 //!
-//! **Invariant:** to look at values and places asks nothing of Lua that can fail. Code of the client's own
-//! runs in another of Lua's threads, protected and watched like the script.
+//! **Invariant:** inspecting values and stack frames uses only infallible Lua calls.
+//! Client-supplied code runs in a separate Lua thread, protected and hooked like the script.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -17,60 +17,60 @@ use crate::api::write_number;
 use crate::failure;
 use crate::machine::{Shared, Step};
 
-/// How much of a value is shown before the client says otherwise, and at least.
+/// Default and minimum length at which values are truncated.
 const BYTES_SHOWN: usize = 256;
 const BYTES_SHOWN_MIN: usize = 60;
-/// How much of a value is shown to a client that wants all of it.
+/// Hard limit on a printed value when truncation is disabled.
 const BYTES_MAX: usize = 1 << 20;
 const BREAKPOINTS_MAX: usize = 64;
 const ARGS_SHOWN: usize = 10;
-/// So many tables in each other fit on the stack that Lua leaves to a hook.
+/// Maximum table nesting depth that fits in the stack space Lua guarantees to a hook.
 const DEPTH_MAX: u32 = 7;
-/// What scripts are compiled as.
+/// The chunk name of scripts.
 const SCRIPT: &CStr = c"user_script";
 
 const HELP: &[&str] = &[
-    "Commands, of which the first letter is enough:",
+    "Commands (the first letter is enough):",
     "step, next          run this line and stop at the next one",
     "continue            run up to the next breakpoint",
-    "list [line [more]]  the code around a line, and how much of it",
-    "whole               all code",
-    "print [name]        a variable, KEYS or ARGV; without a name those of this function",
-    "break [line|-line]  set a breakpoint or take it away; 0 takes all away; alone lists them",
-    "trace               the calls that led here",
+    "list [line [more]]  show the source around a line; 'more' sets the context size",
+    "whole               show the whole source",
+    "print [name]        show a variable, KEYS or ARGV; without a name, all locals",
+    "break [line|-line]  set or remove a breakpoint; 0 removes all; no argument lists them",
+    "trace               show the call stack",
     "eval <code>         run code, which sees globals only",
     "redis <command>     run a command",
-    "maxlen [bytes]      how much of a value is shown; 0 for all of it",
-    "abort               end the script; what it has changed stays if it was begun with SYNC",
+    "maxlen [bytes]      truncate values at this length; 0 for no limit",
+    "abort               stop the script; in SYNC mode its changes are kept",
     "",
     "In a script redis.breakpoint() stops at the next line and redis.debug(...) shows values.",
 ];
 
-/// What is known of a script that is debugged.
+/// The state of a debugging session.
 pub(crate) struct Debugger {
     lines: Vec<Vec<u8>>,
     breakpoints: Vec<usize>,
     line: usize,
-    /// It stops at the next line and shows the commands that it runs until then.
+    /// Stop at the next line, and log the commands run until then.
     steps: bool,
     /// `redis.breakpoint()` was called.
     is_asked: bool,
-    /// It has run for too long without a stop.
+    /// The script has run too long without stopping.
     is_overdue: bool,
-    /// 0 for all.
+    /// Truncation length; 0 means unlimited.
     bytes_shown: usize,
     has_hinted: bool,
     log: Vec<Vec<u8>>,
     order: Option<OwnedArgs>,
-    /// Where code of the client's runs.
+    /// The Lua thread for client-supplied code.
     thread: *mut lua_State,
 }
 
-/// How it goes on after what a client has said.
+/// The outcome of a debugger command.
 enum Next {
     Stay,
     GoOn,
-    /// There is no client any more.
+    /// The client has disconnected.
     Alone,
     End,
 }
@@ -94,22 +94,23 @@ impl Debugger {
         }
     }
 
-    /// What has been shown since this was last asked.
+    /// Takes the output accumulated since the last call.
     pub(crate) fn take_log(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.log)
     }
 
-    /// What the client says to a script that stands still; `None` if there is no client any more.
+    /// Sets the next debugger command for a suspended script; `None` if the client has
+    /// disconnected.
     pub(crate) fn say(&mut self, order: Option<OwnedArgs>) {
         self.order = order;
     }
 
-    /// Stops it although nobody has asked for it.
+    /// Stops the script because it timed out.
     pub(crate) fn interrupt(&mut self) {
         self.is_overdue = true;
     }
 
-    /// The next line is to be the last for now.
+    /// Requests a stop at the next line.
     pub(crate) fn ask(&mut self) {
         self.is_asked = true;
     }
@@ -118,7 +119,7 @@ impl Debugger {
         self.log.push(text.into());
     }
 
-    /// Shows something that may be long.
+    /// Logs `text`, truncated to `maxlen`.
     fn tell_short(&mut self, mut text: Vec<u8>) {
         let is_long = self.bytes_shown > 0 && text.len() > self.bytes_shown;
         if is_long {
@@ -151,7 +152,7 @@ impl Debugger {
         (around.saturating_sub(more).max(1)..=last).for_each(|line| self.tell_line(line));
     }
 
-    /// Why it is to stop here, if it is.
+    /// Returns the reason to stop here, if any.
     fn reason(&mut self, is_new_line: bool) -> Option<&'static str> {
         if is_new_line && self.is_asked {
             Some("redis.breakpoint() called")
@@ -166,7 +167,7 @@ impl Debugger {
         }
     }
 
-    /// Shows a command that was run, and its reply.
+    /// Logs an executed command and its reply.
     pub(crate) fn tell_command(&mut self, argv: Args<'_>, reply: &[u8], protocol: Protocol) {
         if !self.steps {
             return;
@@ -250,7 +251,7 @@ impl Debugger {
         });
     }
 
-    /// How much of a value is worth composing.
+    /// Maximum number of bytes worth formatting for a value.
     fn bytes_wanted(&self) -> usize {
         if self.bytes_shown > 0 { self.bytes_shown } else { BYTES_MAX }
     }
@@ -260,20 +261,21 @@ fn number(arg: &[u8]) -> Option<i64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// Lua is about to run a line, or has run for a while: stops if it is to stop, until the client lets it
-/// go on.
+/// Handles a line or count hook: if there is a reason to stop, suspends the script until the client
+/// resumes it.
 ///
 /// # Safety
-/// Only in a hook of a script that is debugged, with nothing in its frame that would have to be dropped.
+/// Call only from the hook of a script being debugged, with nothing in the frame that needs
+/// dropping.
 pub(crate) unsafe fn look(state: *mut lua_State, shared: *mut Shared, is_new_line: bool) {
-    // SAFETY: as the caller says. What an error would leave behind lies in `shared`.
+    // SAFETY: guaranteed by the caller. Anything an error would leak is owned by `shared`.
     unsafe {
         let mut place: ffi::lua_Debug = std::mem::zeroed();
         let is_overdue;
         {
             let Some(debugger) = (*shared).debugger.as_deref_mut() else { return };
             if state == debugger.thread && std::mem::take(&mut debugger.is_overdue) {
-                failure::raise(state, b"this code takes too long");
+                failure::raise(state, b"evaluation timed out");
             }
             if !find_place(state, 0, &mut place) {
                 return;
@@ -292,7 +294,7 @@ pub(crate) unsafe fn look(state: *mut lua_State, shared: *mut Shared, is_new_lin
                 Next::GoOn => return,
                 Next::Alone if !is_overdue => return,
                 Next::Alone => {
-                    failure::raise(state, b"the script takes too long and its client has gone")
+                    failure::raise(state, b"script timed out after its client disconnected")
                 }
                 Next::End => failure::raise(state, b"script aborted for user request"),
             }
@@ -300,9 +302,9 @@ pub(crate) unsafe fn look(state: *mut lua_State, shared: *mut Shared, is_new_lin
     }
 }
 
-/// Finds out where a call is; false if there is none, or not in the script.
+/// Looks up the stack frame at `level`. Returns false if there is none or it is outside the script.
 unsafe fn find_place(state: *mut lua_State, level: c_int, place: &mut ffi::lua_Debug) -> bool {
-    // SAFETY: the caller's state runs.
+    // SAFETY: the caller's state is running.
     unsafe {
         ffi::lua_getstack(state, level, place) != 0 && {
             ffi::lua_getinfo(state, c"Snl".as_ptr(), place);
@@ -311,11 +313,12 @@ unsafe fn find_place(state: *mut lua_State, level: c_int, place: &mut ffi::lua_D
     }
 }
 
-/// Does what the client has said. Raises no error.
+/// Executes the pending debugger command. Never raises.
 unsafe fn obey(state: *mut lua_State, shared: *mut Shared) -> Next {
-    // SAFETY: nothing else refers to the debugger, but while a command or code runs.
+    // SAFETY: the debugger is not referenced elsewhere, except while a command or evaluated code
+    // runs.
     unsafe {
-        let debugger = (*shared).debugger.as_deref_mut().expect("it has stopped");
+        let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
         let Some(order) = debugger.order.take() else {
             debugger.breakpoints.clear();
             return Next::Alone;
@@ -352,7 +355,7 @@ unsafe fn obey(state: *mut lua_State, shared: *mut Shared) -> Next {
 }
 
 unsafe fn trace(state: *mut lua_State, debugger: &mut Debugger) {
-    // SAFETY: the caller's state runs.
+    // SAFETY: the caller's state is running.
     unsafe {
         let mut place: ffi::lua_Debug = std::mem::zeroed();
         let mut level = 0;
@@ -370,13 +373,14 @@ unsafe fn trace(state: *mut lua_State, debugger: &mut Debugger) {
     }
 }
 
-/// Puts each local variable of a call on the stack, until one is found that is wanted; leaves that.
+/// Pushes each local of a frame in turn, and leaves the first that matches `predicate` on the
+/// stack.
 unsafe fn find_local(
     state: *mut lua_State,
     place: &ffi::lua_Debug,
     wanted: &mut dyn FnMut(&[u8]) -> bool,
 ) -> bool {
-    // SAFETY: the caller's state runs, and has room for a value.
+    // SAFETY: the caller's state is running and has one free stack slot.
     unsafe {
         for index in 1.. {
             let name = ffi::lua_getlocal(state, place, index);
@@ -393,7 +397,7 @@ unsafe fn find_local(
 }
 
 unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
-    // SAFETY: the caller's state runs; a hook has room for some values.
+    // SAFETY: the caller's state is running; a hook has free stack slots.
     unsafe {
         let top = ffi::lua_gettop(state);
         let mut place: ffi::lua_Debug = std::mem::zeroed();
@@ -404,7 +408,7 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
             level += 1;
         }
         if !is_found && matches!(wanted, b"KEYS" | b"ARGV") {
-            // They lie where `entry` has put them, under names that it knows.
+            // The table that holds them, and their names, are upvalues of `entry`.
             let name = if wanted == b"KEYS" { 2 } else { 3 };
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).places.entry);
             ffi::lua_getupvalue(state, top + 1, 1);
@@ -412,7 +416,7 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
             ffi::lua_rawget(state, -2);
             is_found = true;
         }
-        let debugger = (*shared).debugger.as_deref_mut().expect("it has stopped");
+        let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
         if is_found {
             let mut text = b"<value> ".to_vec();
             write_value(state, 0, &mut text, debugger.bytes_wanted());
@@ -425,7 +429,7 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
 }
 
 unsafe fn print_all(state: *mut lua_State, debugger: &mut Debugger) {
-    // SAFETY: the caller's state runs; a hook has room for some values.
+    // SAFETY: the caller's state is running; a hook has free stack slots.
     unsafe {
         let mut place: ffi::lua_Debug = std::mem::zeroed();
         let before = debugger.log.len();
@@ -447,22 +451,22 @@ unsafe fn print_all(state: *mut lua_State, debugger: &mut Debugger) {
     }
 }
 
-/// Runs code of the client's.
+/// Evaluates client-supplied code.
 unsafe fn eval(shared: *mut Shared, argv: Args<'_>) {
-    // SAFETY: the thread is the debugger's own, and all that can fail there is protected.
+    // SAFETY: the thread belongs to the debugger, and every fallible call on it is protected.
     unsafe {
-        let thread = (*shared).debugger.as_deref().expect("it has stopped").thread;
+        let thread = (*shared).debugger.as_deref().expect("a debugger is attached").thread;
         let code = argv.iter().collect::<Vec<_>>().join(&b' ');
         let compile = |code: &[u8]| {
             ffi::lua_settop(thread, 0);
             let name = c"@ldb_eval".as_ptr();
             ffi::luaL_loadbuffer(thread, code.as_ptr().cast(), code.len(), name) == ffi::LUA_OK
         };
-        // No text begins like compiled code, which could do anything.
+        // Reject bytecode, which could escape the sandbox. No source starts with its signature.
         let is_text = code.first() != Some(&0x1b);
         let runs = (compile(&[b"return ", &code[..]].concat()) || (is_text && compile(&code)))
             && ffi::lua_pcall(thread, 0, 1, 0) == ffi::LUA_OK;
-        let debugger = (*shared).debugger.as_deref_mut().expect("it has stopped");
+        let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
         let mut text = if runs { b"<retval> ".to_vec() } else { b"<error> ".to_vec() };
         match failure::bytes_at(thread, -1) {
             Some(error) if !runs => text.extend_from_slice(error),
@@ -475,7 +479,7 @@ unsafe fn eval(shared: *mut Shared, argv: Args<'_>) {
 
 /// Runs a command as if the script had called it.
 unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
-    // SAFETY: a script that has stopped runs no command of its own.
+    // SAFETY: a suspended script has no command in progress.
     unsafe {
         {
             let Shared { text, spans, .. } = &mut *shared;
@@ -488,20 +492,20 @@ unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
         }
         Shared::call(shared);
         let Shared { debugger, answer, .. } = &mut *shared;
-        let debugger = debugger.as_deref_mut().expect("it has stopped");
+        let debugger = debugger.as_deref_mut().expect("a debugger is attached");
         debugger.steps = true;
         debugger.tell_command(argv, answer.as_bytes(), answer.protocol());
         debugger.steps = false;
     }
 }
 
-/// Writes the values that `redis.debug` was given, all that are on the stack.
+/// Logs the arguments of `redis.debug`, which are all values on the stack.
 ///
 /// # Safety
-/// Only in a function that Lua has called.
+/// Call only from a function called by Lua.
 pub(crate) unsafe fn tell_values(state: *mut lua_State, debugger: &mut Debugger) {
     let mut text = format!("<debug> line {}: ", debugger.line).into_bytes();
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         for index in 1..=ffi::lua_gettop(state) {
             if index > 1 {
@@ -515,9 +519,9 @@ pub(crate) unsafe fn tell_values(state: *mut lua_State, debugger: &mut Debugger)
     debugger.tell(text);
 }
 
-/// Writes the value on top of the stack, until the text is so long.
+/// Formats the value on top of the stack, stopping once `text` exceeds `bytes_max`.
 unsafe fn write_value(state: *mut lua_State, depth: u32, text: &mut Vec<u8>, bytes_max: usize) {
-    // SAFETY: the caller's state has room for two values for each table that may lie in another.
+    // SAFETY: the caller's state has two free stack slots per nesting level.
     unsafe {
         let index = ffi::lua_gettop(state);
         match ffi::lua_type(state, index) {
@@ -576,7 +580,7 @@ unsafe fn write_value(state: *mut lua_State, depth: u32, text: &mut Vec<u8>, byt
 
 /// Whether a table's keys are 1, 2, 3 and so on, in this order.
 unsafe fn is_list(state: *mut lua_State, index: c_int) -> bool {
-    // SAFETY: the caller's state has room for two values.
+    // SAFETY: the caller's state has two free stack slots.
     unsafe {
         let mut expected = 0.0;
         ffi::lua_pushnil(state);

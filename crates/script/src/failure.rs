@@ -1,4 +1,4 @@
-//! Errors, in the form in which Redis's scripts see them: tables with `err`, and where it happened.
+//! Errors as Redis scripts see them: tables with an `err` field and the source location.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -8,24 +8,24 @@ use mlua::ffi::{self, lua_State};
 use crate::machine::{Ending, Job, Shared, current};
 use crate::sandbox;
 
-/// Raises an error of ours.
+/// Raises an error table.
 ///
 /// # Safety
-/// Only in a function that Lua has called, and with nothing in its frame that would have to be dropped.
+/// Call only from a function called by Lua, with nothing in the frame that needs dropping.
 pub(crate) unsafe fn raise(state: *mut lua_State, text: &[u8]) -> ! {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         push(state, text);
         ffi::lua_error(state)
     }
 }
 
-/// Raises an error as Lua's own functions do: a text that begins with the line.
+/// Raises an error as Lua's builtins do: a string prefixed with the source location.
 ///
 /// # Safety
 /// As for [`raise`].
 pub(crate) unsafe fn complain(state: *mut lua_State, text: &[u8]) -> ! {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::luaL_where(state, 1);
         ffi::lua_pushlstring_(state, text.as_ptr().cast(), text.len());
@@ -34,12 +34,12 @@ pub(crate) unsafe fn complain(state: *mut lua_State, text: &[u8]) -> ! {
     }
 }
 
-/// Puts `{err = 'ERR …'}` on the stack.
+/// Pushes `{err = 'ERR …'}`.
 ///
 /// # Safety
 /// As for [`raise`].
 pub(crate) unsafe fn push(state: *mut lua_State, text: &[u8]) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 4);
         ffi::lua_pushlstring_(state, b"ERR ".as_ptr().cast(), 4);
@@ -49,7 +49,7 @@ pub(crate) unsafe fn push(state: *mut lua_State, text: &[u8]) {
     }
 }
 
-/// Puts a reply's error on the stack, `CODE text`; one without a code gets `ERR`.
+/// Pushes an error table for the error reply `CODE text`. The code defaults to `ERR`.
 ///
 /// # Safety
 /// As for [`raise`].
@@ -62,7 +62,7 @@ pub(crate) unsafe fn push_reply(state: *mut lua_State, text: &[u8]) {
     let start = rest.iter().position(|byte| !is_break(byte)).unwrap_or(rest.len());
     let end = rest.iter().rposition(|byte| !is_break(byte)).map_or(start, |last| last + 1);
     let rest = &rest[start..end];
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 4);
         ffi::lua_pushlstring_(state, code.as_ptr().cast(), code.len());
@@ -73,7 +73,8 @@ pub(crate) unsafe fn push_reply(state: *mut lua_State, text: &[u8]) {
     }
 }
 
-/// Makes a table of whatever was raised and notes where. Lua calls it at the place of the error.
+/// Error handler: converts the raised value to a table and records the location. Lua calls it at
+/// the error site.
 pub(crate) unsafe extern "C-unwind" fn handler(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls it with the error; nothing is owned here.
     unsafe {
@@ -103,7 +104,7 @@ pub(crate) unsafe extern "C-unwind" fn handler(state: *mut lua_State) -> c_int {
                 return 1;
             }
             ffi::lua_getinfo(state, c"Sl".as_ptr(), &raw mut place);
-            // In a function that is not written in Lua, the caller is what its author wants to know.
+            // For a C function, report its caller's location instead.
             if *place.what != b'C' as _ {
                 break;
             }
@@ -118,12 +119,12 @@ pub(crate) unsafe extern "C-unwind" fn handler(state: *mut lua_State) -> c_int {
     }
 }
 
-/// The text at an index, if there is one.
+/// Returns the string at `index`, or a generic message if there is none.
 ///
 /// # Safety
 /// The state is alive.
 pub(crate) unsafe fn text_at(state: *mut lua_State, index: c_int) -> String {
-    // SAFETY: the text is copied before the value can go.
+    // SAFETY: the string is copied before it can be collected.
     unsafe {
         String::from_utf8_lossy(bytes_at(state, index).unwrap_or(b"execution failure")).into()
     }
@@ -132,9 +133,9 @@ pub(crate) unsafe fn text_at(state: *mut lua_State, index: c_int) -> String {
 /// The bytes of the string at an index, if there is one.
 ///
 /// # Safety
-/// The state is alive, and holds the string for as long as they are used.
+/// The state must be alive and keep the string reachable while the bytes are in use.
 pub(crate) unsafe fn bytes_at<'a>(state: *mut lua_State, index: c_int) -> Option<&'a [u8]> {
-    // SAFETY: a string does not move; a number is not made one here.
+    // SAFETY: strings do not move, and no number is coerced to a string here.
     unsafe {
         if ffi::lua_type(state, index) != ffi::LUA_TSTRING {
             return None;
@@ -145,10 +146,10 @@ pub(crate) unsafe fn bytes_at<'a>(state: *mut lua_State, index: c_int) -> Option
     }
 }
 
-/// A job has failed; the error is on top of the stack.
+/// Records the failure of a job. The error is on top of the stack.
 ///
 /// # Safety
-/// Only where the job was run.
+/// Call only from the code that ran the job.
 pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
     // SAFETY: `describe` is protected.
     unsafe {
@@ -160,7 +161,7 @@ pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
         };
         if !described {
             ffi::lua_settop(state, 0);
-            // Until memory is collected nothing else would run.
+            // Collect garbage now, or nothing else could run.
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
             let text = (*shared).in_context("not enough memory", "");
             (*shared).ending = Ending::Failed { text, counted: false };
@@ -169,7 +170,7 @@ pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
 }
 
 impl Shared {
-    /// The text for the client, from what was raised and where.
+    /// Builds the client's error message from the raised message and its location.
     fn in_context(&self, message: &str, place: &str) -> String {
         if matches!(self.job, Job::Load(_)) {
             return match message.strip_prefix("ERR ") {
@@ -186,7 +187,7 @@ impl Shared {
     }
 }
 
-/// Notes an error as the job's ending.
+/// Records an error as the job's outcome.
 pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls it with the error. The pushes, which may fail, come before anything is owned.
     unsafe {
@@ -217,9 +218,10 @@ pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int 
     }
 }
 
-/// Compiles the text at the first argument under the name at the second, and keeps the function.
+/// Compiles the source (argument 1) under a chunk name (argument 2) and stores the function in the
+/// registry.
 pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
-    // SAFETY: both are pointers that the caller holds on to; nothing is owned here.
+    // SAFETY: the caller keeps both pointers valid; nothing is owned here.
     unsafe {
         let code = *ffi::lua_touserdata(state, 1).cast::<&[u8]>();
         let name = CStr::from_ptr(ffi::lua_touserdata(state, 2).cast());
@@ -229,12 +231,12 @@ pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Puts the function on the stack that is made from a text, or raises what is wrong with it.
+/// Compiles `code` and pushes the function, or raises the compile error.
 ///
 /// # Safety
 /// As for [`raise`].
 pub(crate) unsafe fn load(state: *mut lua_State, code: &[u8], name: &CStr) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         // Lua 5.1 does not keep the name alive while it begins to compile.
         ffi::lua_pushstring_(state, name.as_ptr());

@@ -1,59 +1,58 @@
-//! What a script asks of whoever runs it.
+//! The interface between a script and the server that runs it.
 
 use slotward_resp::{Args, Reply};
 
-/// Answers what a script asks. A new one may come with every [`Machine::resume`].
+/// Handles a script's requests. Each [`Machine::resume`] may pass a different host.
 ///
 /// [`Machine::resume`]: crate::Machine::resume
 pub trait Host {
     /// Runs a command that the script calls and writes its reply, errors included.
     fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> Called;
 
-    /// The script has run for a while.
+    /// Called periodically while the script runs.
     fn tick(&mut self) -> Tick;
 
-    /// Where the script's own reply goes, in the version that its client speaks.
+    /// The buffer for the script's reply, in the client's protocol version.
     fn reply(&mut self) -> &mut Reply;
 
-    /// The script writes to the log; levels go from 0, debug, to 3, warning.
+    /// Writes to the server log. Levels range from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
 
-    /// Whether the user may run this command; `None` if there is none like it.
+    /// Whether the user may run this command; `None` if the command is invalid.
     fn allows(&mut self, argv: Args<'_>) -> Option<bool>;
 
-    /// Effects from now on go to these: see [`Spread`].
+    /// Sets where subsequent effects are propagated: see [`PropagationTargets`].
     fn spread(&mut self, to: Spread);
 
-    /// Processor time, in seconds from any moment.
+    /// CPU time in seconds since an arbitrary origin.
     fn processor_seconds(&mut self) -> f64;
 }
 
-/// Who hears of a script's effects (`redis.set_repl`).
+/// Destinations of a script's effects (`redis.set_repl`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spread {
-    /// The file of commands.
+    /// The AOF.
     pub file: bool,
     /// The replicas.
     pub replicas: bool,
 }
 
-/// What became of a command.
+/// The outcome of a command call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Called {
-    /// Its reply is written.
+    /// The reply was written.
     Replied,
-    /// Its host has to wait for something first: the script stands still until it is resumed, and the
-    /// command is tried again.
+    /// The host must wait first. The script is suspended, and the command is retried on resume.
     Waits,
 }
 
-/// What a script that has run for a while is to do.
+/// The host's decision on a periodic tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tick {
-    /// To go on.
+    /// Keep running.
     GoOn,
-    /// To let others have a turn.
+    /// Yield to other tasks.
     Pause,
-    /// To end.
+    /// Terminate the script.
     Die,
 }

@@ -1,33 +1,33 @@
-//! Finds scripts that can touch no key but those that their callers declare.
+//! Static analysis that detects scripts which access only their declared keys.
 //!
-//! Such a script needs only the slots of these keys, known before it begins; any other may turn out to
-//! need one that somebody holds who waits for this one. So the answer errs on one side: yes is a proof,
-//! no is not. A proof holds for what scripts usually are: each command's name is a literal, its keys
-//! are `KEYS[…]`, or locals and loop variables that are set from `KEYS` once; and nothing changes
-//! `KEYS`, passes `redis` on or makes code from text.
+//! Such a script needs only the slots of those keys, which are known up front. Any other script may
+//! need a slot whose holder is waiting for it, and deadlock. The analysis is therefore
+//! conservative: true is a proof, false is not. It covers typical scripts: every command name is a
+//! literal; keys are `KEYS[…]`, or locals and loop variables assigned once from `KEYS`; and nothing
+//! modifies `KEYS`, aliases `redis` or loads code dynamically.
 
-/// Where a command has its keys among its arguments, its name being number 0.
+/// The positions of a command's key arguments. The command name is at index 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyPlaces {
-    /// It has none, and touches none.
+    /// The command takes and accesses no keys.
     None,
     /// From `first` to `last` (negative: counted from the end), every `step`th.
     Range {
-        /// The first.
+        /// Index of the first key.
         first: usize,
-        /// The last.
+        /// Index of the last key.
         last: isize,
-        /// The distance of neighbours.
+        /// Distance between consecutive keys.
         step: usize,
     },
 }
 
-/// Tells where a command has its keys; `None` if that depends on its arguments.
+/// Returns a command's key positions; `None` if they depend on its arguments.
 pub type KeysOf<'a> = &'a dyn Fn(&[u8]) -> Option<KeyPlaces>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token<'a> {
-    /// A name or a word of the language.
+    /// An identifier or keyword.
     Word(&'a [u8]),
     /// A string without escapes.
     Text(&'a [u8]),
@@ -38,21 +38,21 @@ enum Token<'a> {
 
 use Token::{Sign, Text, Word};
 
-/// Whether the code can touch no key but those of its callers.
+/// Whether the code provably accesses only declared keys.
 pub(crate) fn keeps_to_keys(code: &[u8], keys_of: KeysOf<'_>) -> bool {
     Code::read(code).is_some_and(|code| code.keeps_to_keys(keys_of))
 }
 
-/// Words with which a script could get at anything under another name.
+/// Identifiers that give a script indirect access to any global.
 const ESCAPES: &[&[u8]] = &[b"_G", b"getfenv", b"setfenv", b"load", b"loadstring"];
 
 struct Code<'a> {
     tokens: Vec<Token<'a>>,
-    /// Whether the token lies in brackets in which nothing can be assigned.
+    /// Per token: whether it is inside brackets where no assignment can occur.
     inside: Vec<bool>,
-    /// Locals that hold a declared key, and where they are set.
+    /// Locals that hold a declared key, with the token index of their definition.
     locals: Vec<(&'a [u8], usize)>,
-    /// Where values of `local a, b = …` begin.
+    /// Token indexes where the initializers of `local a, b = …` start.
     values: Vec<usize>,
 }
 
@@ -85,12 +85,12 @@ impl<'a> Code<'a> {
         self.at(index) == Some(Word(word))
     }
 
-    /// Whether the word there names a variable, not a field.
+    /// Whether the identifier at `index` names a variable, not a field.
     fn is_variable(&self, index: usize) -> bool {
         !matches!(self.before(index), Some(Sign(b"." | b":")))
     }
 
-    /// Whether the variable there is read. If that is not sure: no.
+    /// Whether the variable at `index` is only read there. False if uncertain.
     fn is_read(&self, index: usize) -> bool {
         match self.before(index) {
             Some(Sign(b"(" | b",")) => {
@@ -113,7 +113,7 @@ impl<'a> Code<'a> {
         }
     }
 
-    /// Whether `= KEYS[1],` or more of that stands before.
+    /// Whether `index` is preceded by `=` and one or more `KEYS[n],`.
     fn follows_keys(&self, mut index: usize) -> bool {
         while index >= 5
             && self.is_sign(index - 1, b",")
@@ -206,7 +206,7 @@ impl<'a> Code<'a> {
         for name in names {
             values.push(index);
             let is_key = self.is_word(index, b"KEYS");
-            // A single thing, or one with one pair of brackets behind it.
+            // A single token, optionally followed by one pair of brackets.
             let end = match self.at(index + 1) {
                 Some(Sign(b"[" | b"(")) => match self.after_closed(index + 1) {
                     Some(end) => end,
@@ -235,7 +235,7 @@ impl<'a> Code<'a> {
             Word(word) if self.is_variable(index) => match word {
                 b"KEYS" => self.is_read(index) && self.is_harmless(index),
                 b"redis" | b"server" => self.is_known_call(index, keys_of),
-                // Nobody puts something else in the place of these, which get `KEYS`.
+                // These receive `KEYS`, so they must not be reassigned.
                 b"unpack" | b"ipairs" | b"pairs" => self.is_read(index) || self.is_call(index),
                 _ => !ESCAPES.contains(&word),
             },
@@ -243,13 +243,13 @@ impl<'a> Code<'a> {
         })
     }
 
-    /// Whether a statement begins there that calls the function of this name.
+    /// Whether the identifier at `index` starts a function call.
     fn is_call(&self, index: usize) -> bool {
         self.is_sign(index + 1, b"(")
             && !matches!(self.before(index), Some(Word(b"function" | b"local")))
     }
 
-    /// Whether what is done with the `KEYS` there does not change them.
+    /// Whether the use of `KEYS` at `index` leaves the table unmodified.
     fn is_harmless(&self, index: usize) -> bool {
         self.is_sign(index + 1, b"[")
             || self.before(index) == Some(Sign(b"#"))
@@ -291,7 +291,7 @@ impl<'a> Code<'a> {
         if to == from + 1 { self.at(from) } else { None }
     }
 
-    /// From where to where each argument of a call goes whose bracket is at `open`.
+    /// Returns the token range of each argument of the call whose parenthesis is at `open`.
     fn args(&self, open: usize) -> Option<Vec<(usize, usize)>> {
         if !self.is_sign(open, b"(") {
             return None;
@@ -306,7 +306,7 @@ impl<'a> Code<'a> {
                     index += 1;
                     from = index;
                 }
-                // A comma in a function's body would not part arguments.
+                // A comma in a function body does not separate arguments.
                 Word(b"function") => return None,
                 _ => index += 1,
             }
@@ -325,7 +325,7 @@ impl<'a> Code<'a> {
         let (from, to) = args[args.len() - 1];
         let gives_all =
             to == from + 4 && self.is_word(from + 2, b"KEYS") && self.is_unpacked(from + 2);
-        // What else may be several values makes places at the end unknown.
+        // Any other multi-value expression makes positions relative to the end unknown.
         let is_one = !matches!(self.at(to - 1), Some(Sign(b")" | b"...")));
         let last = match usize::try_from(last) {
             Ok(last) => last,
@@ -363,7 +363,7 @@ fn insides(tokens: &[Token<'_>]) -> Vec<bool> {
         }
         inside.push(open.last() == Some(&true));
         match token {
-            // The brackets after it hold its parameters; behind them is a body, with statements.
+            // The next parentheses hold parameters, followed by a body with statements.
             Word(b"function") => {
                 in_head = true;
                 if let Some(last) = open.last_mut() {
@@ -378,7 +378,7 @@ fn insides(tokens: &[Token<'_>]) -> Vec<bool> {
     inside
 }
 
-/// The next token; the outer `None` is for code that is none.
+/// Returns the next token. The outer `None` means a lexical error.
 #[allow(clippy::option_option)]
 fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
     loop {
@@ -409,7 +409,7 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
             Word(&code[start..*at])
         }
         b'0'..=b'9' => {
-            // A sign behind an `e` becomes a token of its own, which nobody minds.
+            // An exponent's sign becomes a separate token, which is harmless.
             *at = run(start, &|byte| is_in_word(byte) || *byte == b'.');
             Token::Other
         }
@@ -438,7 +438,7 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
     }))
 }
 
-/// Goes over `[[…]]` or `[==[…]==]`, if that begins here.
+/// Skips a long string (`[[…]]` or `[==[…]==]`), if one starts here.
 #[allow(clippy::option_option)]
 fn long_text(code: &[u8], at: &mut usize) -> Option<Option<()>> {
     let rest = &code[*at..];

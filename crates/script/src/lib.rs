@@ -1,10 +1,10 @@
 //! Lua scripts: the interpreter, its sandbox and its libraries.
 //!
-//! A [`Machine`] runs one script at a time, which can stand still in the middle and go on later. Knows no
-//! sockets, files or clock: what a script asks of the server is answered by its [`Host`].
+//! A [`Machine`] runs one script at a time, which can be suspended and resumed. This crate uses no
+//! sockets, files or clock: a script's requests to the server go through its [`Host`].
 //!
-//! **Invariants:** scripts see and change nothing that other scripts see, but what their hosts keep (and
-//! what functions of one library share); whatever a script does, the process goes on.
+//! **Invariants:** scripts share no state except through their hosts (and among the functions of
+//! one library); no script can crash the process.
 
 mod api;
 mod builtins;

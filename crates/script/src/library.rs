@@ -1,4 +1,4 @@
-//! Libraries of functions: what their first line says, and how they register what they have.
+//! Function libraries: shebang parsing and function registration.
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;
@@ -25,20 +25,20 @@ const BAD_FLAGS: &str =
 /// A function that a library has registered, in the interpreter that loaded it.
 #[derive(Debug)]
 pub struct LoadedFunction {
-    /// Its name.
+    /// The function's name.
     pub name: Vec<u8>,
-    /// What it says of itself.
+    /// The optional description.
     pub description: Option<Vec<u8>>,
-    /// What it does and needs.
+    /// The declared flags.
     pub flags: ScriptFlags,
-    /// Where it lies in Lua's registry.
+    /// The function's reference in the Lua registry.
     pub(crate) function: c_int,
 }
 
 /// The functions of a library in an interpreter.
 #[derive(Debug)]
 pub(crate) struct Loaded {
-    /// By name.
+    /// Sorted by name.
     functions: Vec<LoadedFunction>,
 }
 
@@ -58,10 +58,10 @@ impl Loaded {
     }
 }
 
-/// The name of a library, and from where on its text is code.
+/// Parses the shebang. Returns the library name and the offset where the code starts.
 ///
 /// # Errors
-/// When the first line is not as it should be: the text for the client.
+/// Returns the error message for the client if the shebang is invalid.
 pub fn library_name(text: &[u8]) -> Result<(String, usize), String> {
     if !text.starts_with(b"#!") {
         return Err("Missing library metadata".into());
@@ -100,12 +100,12 @@ fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// Puts the globals on the stack that a library finds while it is loaded.
+/// Pushes the globals that are available while a library loads.
 ///
 /// # Safety
-/// In a protected call, before any script.
+/// Must run in a protected call, before any script.
 pub(crate) unsafe fn push_globals(state: *mut lua_State) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 2);
         ffi::lua_createtable(state, 0, 10);
@@ -134,7 +134,7 @@ pub(crate) unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
     }
 }
 
-/// What is known of a function before it is registered. The texts lie on Lua's stack.
+/// The parsed arguments of `redis.register_function`. The strings live on the Lua stack.
 #[derive(Clone, Copy)]
 struct Given {
     name: Option<*const [u8]>,
@@ -143,7 +143,7 @@ struct Given {
     has_function: bool,
 }
 
-/// `redis.register_function`, with a name and a function, or with a table of both and more.
+/// `redis.register_function`: takes a name and a function, or a table of named arguments.
 unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls it. Errors are raised and references taken before anything is owned here.
     unsafe {
@@ -163,11 +163,11 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
             Ok(given) => given,
             Err(text) => failure::raise(state, text.as_bytes()),
         };
-        let name = &*given.name.expect("it was checked");
+        let name = &*given.name.expect("the name was checked");
         if !is_name(name) {
             failure::raise(state, BAD_NAME.as_bytes());
         }
-        let known = (*shared).loading.as_ref().expect("it was looked at");
+        let known = (*shared).loading.as_ref().expect("a library is loading");
         if known.iter().any(|function| function.name == name) {
             failure::raise(state, b"Function already exists in the library");
         }
@@ -178,7 +178,7 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
             flags: given.flags,
             function,
         };
-        (*shared).loading.as_mut().expect("it was looked at").push(function);
+        (*shared).loading.as_mut().expect("a library is loading").push(function);
         0
     }
 }
@@ -207,7 +207,7 @@ unsafe fn positional(state: *mut lua_State) -> Result<Given, &'static str> {
     }
 }
 
-/// What a function may say of itself.
+/// The accepted named arguments.
 const NAMED: [&[u8]; 4] = [b"function_name", b"description", b"callback", b"flags"];
 
 /// Leaves the function on top of the stack.
@@ -219,7 +219,7 @@ unsafe fn named(state: *mut lua_State) -> Result<Given, &'static str> {
         }
         let mut given =
             Given { name: None, description: None, flags: ScriptFlags::NONE, has_function: false };
-        // Places for the texts, which may have been numbers, and the function.
+        // Stack slots for the strings, which may be converted numbers, and for the function.
         ffi::lua_settop(state, 4);
         ffi::lua_pushnil(state);
         while ffi::lua_next(state, 1) != 0 {

@@ -1,15 +1,13 @@
-//! An interpreter, in which one script at a time runs, can stand still and goes on later.
+//! An interpreter that runs one script at a time and can suspend and resume it.
 //!
-//! Scripts run on a stack of their own, so that one that takes long, or has to wait for something,
-//! can be left in the middle and taken up again: [`Machine::run`] and [`Machine::resume`] return when
-//! the script is over or stands still.
+//! Scripts run on their own stack, so a long-running or blocked script can be suspended and resumed
+//! later: [`Machine::run`] and [`Machine::resume`] return when the script finishes or is suspended.
 //!
-//! What Lua's functions do to the stack when an error is raised (`longjmp`) drops nothing. So every
-//! function of ours that Lua calls keeps what it owns in [`Shared`], never in its own frame, across a
-//! call of Lua that may fail.
+//! Lua raises errors with `longjmp`, which runs no destructors. So across any fallible Lua call,
+//! our callbacks keep owned data in [`Shared`], never in their own frame.
 //!
-//! **Invariants:** a host is used only while the call lasts that it was given to; an interpreter whose
-//! script has not ended runs no other.
+//! **Invariants:** a host is used only during the call it was passed to; an interpreter runs no
+//! other script until the current one has finished.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -31,73 +29,73 @@ use crate::library::{Loaded, LoadedFunction};
 use crate::text::{Script, Sha};
 use crate::{failure, result, sandbox};
 
-/// Address space of a script's stack; memory is used as far as it goes. Lua allows 200 C calls inside
-/// each other, of which the greediest take 9 KiB, and this in each of its coroutines.
+/// Virtual size of a script's stack; only touched pages use memory. Lua allows 200 nested C calls
+/// per coroutine, each using up to 9 KiB.
 const STACK_BYTES: usize = 8 << 20;
-/// What a deeper level must find left: all that one coroutine of Lua may use, and a command of ours.
+/// Free stack required to nest deeper: the maximum for one Lua coroutine, plus one command.
 const STACK_BYTES_LEFT: usize = 3 << 20;
-/// Instructions between two looks at the time: some ten microseconds.
+/// Instructions between clock checks: tens of microseconds.
 const INSTRUCTIONS_PER_TICK: c_int = 4000;
-/// Compiled scripts that were forgotten are looked for when there are so many more.
+/// Minimum number of newly compiled scripts between sweeps for removed ones.
 const SWEEP_EVERY: usize = 256;
-/// What an interpreter may use when a script has ended without being tidied.
+/// Memory usage above which a full garbage collection follows a script.
 const TIDY_ABOVE: usize = 4 << 20;
-/// A buffer that has grown beyond this for one script is not kept for the next.
+/// Buffers that grew beyond this size are not reused for the next script.
 const BUFFER_KEPT: usize = 64 << 10;
 
 type HostPointer = *mut (dyn Host + 'static);
 type GuardPointer = *const (dyn Fn() -> bool + 'static);
 
 enum Order {
-    /// Goes on, with this attendant.
+    /// Resume under this supervisor.
     Go(Attendant),
-    /// The interpreter ends.
+    /// Shut down the interpreter.
     Quit,
 }
 
-/// Who is there while a script runs.
+/// The supervisor of a running script.
 #[derive(Clone, Copy)]
 enum Attendant {
-    /// Its host.
+    /// The script's host.
     Host(HostPointer),
-    /// Somebody who only says whether it may go on.
+    /// A callback that only decides whether the script may continue.
     Guard(GuardPointer),
 }
 
-/// How far a script has come.
+/// The reason a script returned control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// It is over: see [`Machine::ending`].
+    /// Finished: see [`Machine::take_outcome`].
     Done,
-    /// It has used its time and stands still.
+    /// Suspended after using up its time slice.
     Paused,
-    /// A command's host has to wait for something.
+    /// Suspended until the host can proceed.
     Waits,
-    /// It is debugged, and its client is to say how it goes on: see [`Machine::debug`].
+    /// Stopped in the debugger, awaiting a client command: see [`Machine::debug`].
     Stopped,
 }
 
-/// How a script ended.
+/// The outcome of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// Its reply is written.
+    /// The reply was written.
     Replied,
-    /// With an error.
+    /// The script failed.
     Failed {
-        /// What the client is told, its code first.
+        /// The error reply, starting with its code.
         text: String,
-        /// It is the error of a command, which was counted when it came.
+        /// The error came from a command and is already counted in the statistics.
         counted: bool,
     },
 }
 
-/// What an interpreter is to run.
+/// The work for an interpreter to run.
 pub(crate) enum Job {
     Nothing,
     Call {
-        /// Its function.
+        /// Registry reference of the function.
         function: c_int,
-        /// Whether keys and arguments are handed over, not global.
+        /// Whether keys and arguments are passed as parameters instead of globals.
         by_arguments: bool,
         keys: Args<'static>,
         args: Args<'static>,
@@ -106,21 +104,21 @@ pub(crate) enum Job {
     Load(*const [u8]),
 }
 
-/// What the functions that Lua calls need.
+/// State shared with the callbacks that Lua invokes.
 pub(crate) struct Shared {
     pub(crate) state: *mut lua_State,
     attendant: Option<Attendant>,
     yielder: *const Yielder<Order, Step>,
     pub(crate) job: Job,
-    /// A command's arguments, or a text that is put together.
+    /// A command's arguments, or scratch space for building a string.
     pub(crate) text: Vec<u8>,
     pub(crate) spans: Vec<Span>,
     /// A command's reply.
     pub(crate) answer: Reply,
-    /// What runs, as errors call it.
+    /// The script or function name for error messages.
     pub(crate) name: Vec<u8>,
     pub(crate) is_compiling: bool,
-    /// A script has given a function other globals, maybe itself.
+    /// A script has changed a function's environment with `setfenv`, possibly its own.
     pub(crate) has_other_globals: bool,
     pub(crate) is_dying: bool,
     pub(crate) ending: Ending,
@@ -139,16 +137,16 @@ thread_local! {
     static STACK_END: Cell<usize> = const { Cell::new(0) };
 }
 
-/// What the script that runs on this thread shares with its interpreter.
+/// Returns the shared state of the script running on this thread.
 ///
-/// Not inlined, nor is [`has_stack`]: a script may go on in another thread, and a function that Lua has
-/// called would not look again where the thread's variables are.
+/// Never inlined, like [`has_stack`]: a script may resume on another thread, and an inlined access
+/// could reuse a stale thread-local address.
 #[inline(never)]
 pub(crate) fn current() -> *mut Shared {
     CURRENT.get()
 }
 
-/// Whether the stack has room for one more level that may go deep.
+/// Whether enough native stack remains for another nesting level.
 #[inline(never)]
 pub(crate) fn has_stack() -> bool {
     let here = 0u8;
@@ -156,14 +154,14 @@ pub(crate) fn has_stack() -> bool {
 }
 
 impl Shared {
-    /// The host of the running script. One that runs without stands still until it has one.
+    /// Returns the running script's host. A script without one is suspended until it has one.
     ///
     /// # Safety
-    /// Only while a script runs, and not longer than until it may stand still.
+    /// Call only while a script runs. The reference must not be held across a suspension.
     #[inline]
     pub(crate) unsafe fn host<'h>(shared: *mut Shared) -> &'h mut dyn Host {
         loop {
-            // SAFETY: it was given for as long as the script runs.
+            // SAFETY: the host is valid until the script is suspended or finishes.
             unsafe {
                 match (*shared).attendant {
                     Some(Attendant::Host(host)) => return &mut *host,
@@ -173,7 +171,7 @@ impl Shared {
         }
     }
 
-    /// Runs the command in `text` and `spans`; its reply is in `answer`.
+    /// Runs the command in `text` and `spans`, and stores its reply in `command_reply`.
     ///
     /// # Safety
     /// As for [`Shared::host`].
@@ -189,13 +187,13 @@ impl Shared {
             };
             match called {
                 Called::Replied => return,
-                // SAFETY: no reference to what is shared lives on.
+                // SAFETY: no reference to `Shared` is live.
                 Called::Waits => unsafe { Shared::stand_still(shared, Step::Waits) },
             }
         }
     }
 
-    /// Lets others have a turn if it is time. Whether the script is to die.
+    /// Yields if the time slice is used up. Returns whether the script must be killed.
     ///
     /// # Safety
     /// As for [`Shared::host`].
@@ -212,13 +210,13 @@ impl Shared {
             match tick {
                 Tick::GoOn => return false,
                 Tick::Die => return true,
-                // SAFETY: no reference to what is shared lives on.
+                // SAFETY: no reference to `Shared` is live.
                 Tick::Pause => unsafe { Shared::stand_still(shared, Step::Paused) },
             }
         }
     }
 
-    /// Leaves the script where it is until it is told to go on.
+    /// Suspends the script until it is resumed.
     ///
     /// # Safety
     /// As for [`Shared::host`].
@@ -228,7 +226,7 @@ impl Shared {
             (*shared).attendant = None;
             match (*(*shared).yielder).suspend(step) {
                 Order::Go(attendant) => (*shared).attendant = Some(attendant),
-                Order::Quit => unreachable!("a script that stands still is not told to quit"),
+                Order::Quit => unreachable!("a suspended script never receives Quit"),
             }
         }
     }
@@ -241,25 +239,25 @@ pub struct Machine {
     lua: ManuallyDrop<Lua>,
     scripts: HashMap<Sha, (Arc<Script>, c_int), foldhash::fast::FixedState>,
     sweep_at: usize,
-    /// Functions by the number of their library.
+    /// Loaded functions by library ID.
     libraries: HashMap<u64, Loaded, foldhash::fast::FixedState>,
-    /// Beyond so much memory it is tidied when a script has ended.
+    /// Memory usage above which garbage is collected after a script.
     tidy_above: usize,
-    /// What scripts have told `cjson`, which is nobody else's business.
+    /// The `cjson` settings, which must not leak between scripts.
     settings: SharedSettings,
     stack_end: usize,
     is_busy: bool,
 }
 
-// SAFETY: nobody else has what an interpreter owns, and none of it belongs to a thread: what functions that
-// Lua calls find by their thread is put there whenever a script goes on, and looked up anew ([`current`]).
+// SAFETY: the interpreter owns its data exclusively, and none of it is tied to a thread: the
+// thread-locals that callbacks use are set on every resume and looked up afresh ([`current`]).
 unsafe impl Send for Machine {}
 
 impl Machine {
-    /// An interpreter whose scripts may use so much memory.
+    /// Creates an interpreter with the given memory limit.
     ///
     /// # Errors
-    /// When there is not enough memory to begin with.
+    /// If initialization runs out of memory.
     pub fn new(memory_bytes_max: usize, seed: u64) -> mlua::Result<Machine> {
         let options = LuaOptions::new().catch_rust_panics(true);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
@@ -289,11 +287,11 @@ impl Machine {
         let stack = DefaultStack::new(STACK_BYTES).map_err(mlua::Error::external)?;
         let stack_end = stack.limit().get();
         let coroutine = Coroutine::with_stack(stack, move |yielder, order| {
-            // SAFETY: what is shared lives until the coroutine has ended.
+            // SAFETY: `Shared` lives until the coroutine has ended.
             unsafe { (*shared).yielder = yielder };
             let mut order = order;
             while let Order::Go(attendant) = order {
-                // SAFETY: as above; the attendant is ours until the next suspension.
+                // SAFETY: as above; the supervisor is valid until the next suspension.
                 unsafe {
                     (*shared).attendant = Some(attendant);
                     execute(shared);
@@ -316,16 +314,16 @@ impl Machine {
         })
     }
 
-    /// The script of this name, if it has been compiled here and was not forgotten since.
+    /// Returns the script with this digest, if it was compiled here and has not been removed since.
     #[inline]
     pub fn compiled(&self, sha: &Sha) -> Option<&Arc<Script>> {
         self.scripts.get(sha).map(|(script, _)| script).filter(|script| !script.is_gone())
     }
 
-    /// Compiles a script, unless that was done.
+    /// Compiles a script unless it is already compiled.
     ///
     /// # Errors
-    /// When it is not correct: what the compiler says.
+    /// Returns the compiler's message if the script is invalid.
     pub fn compile(&mut self, script: &Arc<Script>) -> Result<(), String> {
         assert!(!self.is_busy, "an interpreter compiles between scripts");
         if self.compiled(script.sha()).is_some() {
@@ -343,7 +341,7 @@ impl Machine {
     }
 
     unsafe fn compile_text(&mut self, code: &[u8], name: &std::ffi::CStr) -> Result<c_int, String> {
-        // SAFETY: the caller says that nothing runs; the call is protected by Lua.
+        // SAFETY: the caller guarantees that no script is running; the call is protected.
         unsafe {
             let state = (*self.shared).state;
             let places = (*self.shared).places;
@@ -361,17 +359,17 @@ impl Machine {
         }
     }
 
-    /// Gives up compiled scripts that were forgotten, and the memory that nobody uses.
+    /// Releases removed scripts and runs a full garbage collection.
     pub fn tidy(&mut self) {
         self.sweep();
         // SAFETY: nothing runs in the state.
         unsafe { ffi::lua_gc(self.state(), ffi::LUA_GCCOLLECT, 0) };
     }
 
-    /// Gives back what the last script needed, if it was much.
+    /// Releases excess memory left by the last script.
     pub fn trim(&mut self) {
         assert!(!self.is_busy, "an interpreter is trimmed between scripts");
-        // SAFETY: what is shared is ours while nothing runs.
+        // SAFETY: access to `Shared` is exclusive while no script runs.
         let shared = unsafe { &mut *self.shared };
         if shared.answer.buffer_mut().capacity() > BUFFER_KEPT {
             shared.answer = Reply::new(Vec::new(), Protocol::Resp2);
@@ -384,7 +382,7 @@ impl Machine {
         }
         if self.memory_used() > self.tidy_above {
             self.tidy();
-            // What is left is in use: to look at it for each script would take long.
+            // The remainder is live; raise the threshold to avoid rescanning it after every script.
             self.tidy_above = TIDY_ABOVE.max(self.memory_used() * 2);
         }
     }
@@ -398,12 +396,12 @@ impl Machine {
             }
             !script.is_gone()
         });
-        // So each that is new looks at a few at most, however many there are.
+        // Keeps the amortized sweep cost per new script constant.
         self.sweep_at = self.scripts.len() + SWEEP_EVERY.max(self.scripts.len() / 4);
     }
 
     fn state(&self) -> *mut lua_State {
-        // SAFETY: what is shared lives as long as the machine.
+        // SAFETY: `Shared` lives as long as the machine.
         unsafe { (*self.shared).state }
     }
 
@@ -415,20 +413,20 @@ impl Machine {
     /// Runs a compiled script.
     ///
     /// # Panics
-    /// When it was not compiled, or another one has not ended.
+    /// If the script is not compiled, or another script is running.
     #[inline]
     pub fn run(&mut self, sha: &Sha, keys: Args<'_>, args: Args<'_>, host: &mut dyn Host) -> Step {
-        let (_, function) = self.scripts.get(sha).expect("it was compiled");
+        let (_, function) = self.scripts.get(sha).expect("the script is compiled");
         let function = *function;
         let (keys, args) = (forever(keys), forever(args));
         let job = Job::Call { function, by_arguments: false, keys, args };
         self.begin(job, sha.as_bytes(), host)
     }
 
-    /// Runs a function of a library that was loaded here: see [`Machine::library`].
+    /// Runs a function of a library that was loaded here: see [`Machine::load`].
     ///
     /// # Panics
-    /// When there is none of this name, or another script has not ended.
+    /// If the function does not exist, or another script is running.
     pub fn run_function(
         &mut self,
         library: u64,
@@ -437,20 +435,20 @@ impl Machine {
         args: Args<'_>,
         host: &mut dyn Host,
     ) -> Step {
-        let loaded = self.libraries.get(&library).expect("it was loaded");
-        let function = loaded.function(name).expect("it has the function");
+        let loaded = self.libraries.get(&library).expect("the library is loaded");
+        let function = loaded.function(name).expect("the library has the function");
         let (keys, args) = (forever(keys), forever(args));
         self.begin(Job::Call { function, by_arguments: true, keys, args }, name, host)
     }
 
-    /// Begins to load a library; when that is done, [`Machine::loaded`] has its functions.
+    /// Starts loading a library. When done, [`Machine::loaded`] returns its functions.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Step {
-        // SAFETY: what is shared is ours while nothing runs.
+        // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { (*self.shared).loading = Some(Vec::new()) };
         self.begin(Job::Load(&raw const *code), b"", host)
     }
 
-    /// Whether the library with this number was loaded here.
+    /// Whether the library with this ID is loaded here.
     pub fn has_library(&self, id: u64) -> bool {
         self.libraries.contains_key(&id)
     }
@@ -460,34 +458,34 @@ impl Machine {
         self.libraries.get(&library).is_some_and(|loaded| loaded.function(name).is_some())
     }
 
-    /// What runs, or ran last: a digest, or a function's name.
+    /// The digest or function name of the current or last script.
     pub fn name(&self) -> &[u8] {
-        // SAFETY: what is shared is ours while nothing runs on this thread.
+        // SAFETY: access to `Shared` is exclusive while no script runs on this thread.
         unsafe { &(*self.shared).name }
     }
 
-    /// The functions that [`Machine::load`] has found, if it did not fail.
+    /// Takes the functions registered by a successful [`Machine::load`].
     pub fn loaded(&mut self) -> Vec<LoadedFunction> {
-        // SAFETY: what is shared is ours while nothing runs.
+        // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { (*self.shared).loading.take() }.unwrap_or_default()
     }
 
-    /// Keeps loaded functions under the number of their library.
+    /// Stores loaded functions under their library ID.
     pub fn keep_library(&mut self, id: u64, functions: Vec<LoadedFunction>) {
         self.libraries.insert(id, Loaded::new(functions));
     }
 
-    /// How many libraries were loaded here and not given up.
+    /// The number of libraries currently loaded.
     pub fn library_count(&self) -> usize {
         self.libraries.len()
     }
 
-    /// Gives up the functions of a library.
+    /// Releases a library's functions.
     pub fn release_functions(&mut self, functions: &[LoadedFunction]) {
         functions.iter().for_each(|function| self.release(function.function));
     }
 
-    /// Gives up all libraries but those whose numbers are wanted.
+    /// Releases all libraries whose ID fails the predicate.
     pub fn retain_libraries(&mut self, is_wanted: impl Fn(u64) -> bool) {
         let gone: Vec<u64> = self.libraries.keys().copied().filter(|id| !is_wanted(*id)).collect();
         for id in gone {
@@ -499,7 +497,7 @@ impl Machine {
 
     fn begin(&mut self, job: Job, name: &[u8], host: &mut dyn Host) -> Step {
         assert!(!self.is_busy, "one script at a time");
-        // SAFETY: what is shared is ours while nothing runs.
+        // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe {
             let shared = &mut *self.shared;
             shared.job = job;
@@ -512,22 +510,22 @@ impl Machine {
         self.resume(host)
     }
 
-    /// Lets the script go on that stood still.
+    /// Resumes the suspended script.
     ///
     /// # Panics
-    /// When there is none.
+    /// If no script is suspended.
     pub fn resume(&mut self, host: &mut dyn Host) -> Step {
-        // SAFETY: the pointer is not used after the coroutine has been left, which is before the end of
-        // this function: see `Shared::stand_still` and the coroutine's body.
+        // SAFETY: the pointer is not used after the coroutine suspends, which happens before this
+        // function returns: see `Shared::suspend` and the coroutine's body.
         let host: HostPointer = unsafe { std::mem::transmute(std::ptr::from_mut(host)) };
         self.go(Attendant::Host(host))
     }
 
-    /// Lets the script go on that stood still, for as long as it asks nothing of a host and `may_go_on`
-    /// agrees. In any thread, while its host does something else.
+    /// Resumes the suspended script without a host, until it needs one or `may_continue` returns
+    /// false. May run on any thread while the host does other work.
     ///
     /// # Panics
-    /// When there is none.
+    /// If no script is suspended.
     pub fn resume_alone(&mut self, may_go_on: &dyn Fn() -> bool) -> Step {
         // SAFETY: as for a host.
         let guard: GuardPointer = unsafe { std::mem::transmute(std::ptr::from_ref(may_go_on)) };
@@ -535,13 +533,13 @@ impl Machine {
     }
 
     fn go(&mut self, attendant: Attendant) -> Step {
-        assert!(self.is_busy, "there is a script that stands still");
+        assert!(self.is_busy, "no script is suspended");
         let outer = (CURRENT.replace(self.shared), STACK_END.replace(self.stack_end));
         let result = self.coroutine.resume(Order::Go(attendant));
         CURRENT.set(outer.0);
         STACK_END.set(outer.1);
         let CoroutineResult::Yield(step) = result else {
-            unreachable!("it ends only when it is told to")
+            unreachable!("the coroutine returns only on Quit")
         };
         self.is_busy = step != Step::Done;
         if !self.is_busy {
@@ -550,11 +548,11 @@ impl Machine {
         step
     }
 
-    /// Has the script of this text be debugged: it stops at its first line. This interpreter is for nothing
-    /// else from then on.
+    /// Attaches a debugger for the script with this source, which will stop at its first line. The
+    /// interpreter must not be reused afterwards.
     ///
     /// # Errors
-    /// When there is not enough memory.
+    /// If Lua is out of memory.
     pub fn debug(&mut self, code: &[u8]) -> mlua::Result<()> {
         let scripts = self.state();
         let mut thread = std::ptr::null_mut();
@@ -575,56 +573,57 @@ impl Machine {
         Ok(())
     }
 
-    /// Whether its script is debugged.
+    /// Whether a debugger is attached.
     pub fn is_debugged(&self) -> bool {
-        // SAFETY: what is shared is ours while nothing runs on this thread.
+        // SAFETY: access to `Shared` is exclusive while no script runs on this thread.
         unsafe { (*self.shared).debugger.is_some() }
     }
 
     fn debugger(&mut self) -> &mut Debugger {
-        // SAFETY: what is shared is ours while nothing runs on this thread.
+        // SAFETY: access to `Shared` is exclusive while no script runs on this thread.
         unsafe { (*self.shared).debugger.as_deref_mut().expect("the script is debugged") }
     }
 
-    /// What a debugged script has shown since this was last asked, line by line.
+    /// Takes the debugger's output lines since the last call.
     ///
     /// # Panics
-    /// When it is not debugged.
+    /// If no debugger is attached.
     pub fn take_log(&mut self) -> Vec<Vec<u8>> {
         self.debugger().take_log()
     }
 
-    /// What its client says to a script that has stopped; `None` if there is no client any more, so that it
-    /// runs to its end.
+    /// Sets the next debugger command for a stopped script. `None` means the client disconnected,
+    /// so the script runs to completion.
     ///
     /// # Panics
-    /// When it is not debugged.
+    /// If no debugger is attached.
     pub fn say(&mut self, order: Option<OwnedArgs>) {
         self.debugger().say(order);
     }
 
-    /// Has a debugged script stop that has run for too long.
+    /// Stops a debugged script that has run too long.
     ///
     /// # Panics
-    /// When it is not debugged.
+    /// If no debugger is attached.
     pub fn interrupt(&mut self) {
         self.debugger().interrupt();
     }
 
-    /// How the last script ended.
+    /// Takes the outcome of the last script.
     pub fn ending(&mut self) -> Ending {
-        assert!(!self.is_busy, "it has ended");
-        // SAFETY: what is shared is ours while nothing runs.
+        assert!(!self.is_busy, "the script is still running");
+        // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { std::mem::replace(&mut (*self.shared).ending, Ending::Replied) }
     }
 
-    /// How much memory the interpreter uses.
+    /// The interpreter's memory usage in bytes.
     pub fn memory_used(&self) -> usize {
         self.lua.used_memory()
     }
 }
 
-/// The arguments, for as long as a script begins: it copies them before it can stand still.
+/// Extends the arguments' lifetime for script startup. The script copies them before it can be
+/// suspended.
 fn forever(args: Args<'_>) -> Args<'static> {
     // SAFETY: see above, and `entry`, which alone uses them.
     unsafe { std::mem::transmute(args) }
@@ -633,7 +632,7 @@ fn forever(args: Args<'_>) -> Args<'static> {
 impl Drop for Machine {
     fn drop(&mut self) {
         if self.is_busy {
-            // What lies on its stack cannot be dropped in order. The node ends, so it is left alone.
+            // The suspended stack cannot be unwound safely. The node is shutting down, so leak it.
             // SAFETY: nothing refers to the stack any more but the state, which is never used again.
             unsafe { self.coroutine.force_reset() };
             return;
@@ -648,7 +647,7 @@ impl Drop for Machine {
     }
 }
 
-/// Runs the job that is set, on the stack of the coroutine.
+/// Runs the current job on the coroutine's stack.
 unsafe fn execute(shared: *mut Shared) {
     // SAFETY: the caller's pointer is valid, and every call that may fail is protected.
     unsafe {
@@ -673,7 +672,7 @@ unsafe fn execute(shared: *mut Shared) {
     }
 }
 
-/// Has the time looked at every so many instructions.
+/// Installs the hook that checks the clock every `instructions` instructions.
 unsafe fn watch(state: *mut lua_State, instructions: c_int) {
     // SAFETY: the caller's state is alive.
     unsafe { ffi::lua_sethook(state, Some(on_event), ffi::LUA_MASKCOUNT, instructions) };
@@ -687,8 +686,8 @@ unsafe extern "C-unwind" fn on_event(state: *mut lua_State, event: *mut ffi::lua
         if is_new_line || (!(*shared).is_dying && !Shared::tick(shared)) {
             return debugger::look(state, shared, is_new_line);
         }
-        // From now on at every instruction, so that a script which catches the error dies all the same.
-        // Coroutines have a watch of their own.
+        // Hook every instruction from now on, so the script is killed even if it catches the error.
+        // Each coroutine has its own hook.
         (*shared).is_dying = true;
         watch(state, 1);
         watch((*shared).state, 1);
@@ -697,10 +696,10 @@ unsafe extern "C-unwind" fn on_event(state: *mut lua_State, event: *mut ffi::lua
 }
 
 /// Calls the script with its keys and arguments and writes its result as a reply. Its upvalues are
-/// those of [`result::Names`].
+/// the globals and [`result::NAMES`].
 pub(crate) unsafe extern "C-unwind" fn entry(state: *mut lua_State) -> c_int {
     let shared = current();
-    // SAFETY: Lua calls this in the job's beginning; nothing is owned in this frame.
+    // SAFETY: Lua calls this at the start of the job; nothing is owned in this frame.
     unsafe {
         let Job::Call { function, by_arguments, keys, args } = (*shared).job else {
             return 0;
@@ -728,7 +727,7 @@ pub(crate) unsafe extern "C-unwind" fn entry(state: *mut lua_State) -> c_int {
 }
 
 unsafe fn push_args(state: *mut lua_State, args: Args<'static>) {
-    // SAFETY: the caller's state has room for two values.
+    // SAFETY: the caller's state has two free stack slots.
     unsafe {
         ffi::lua_createtable(state, args.len() as c_int, 0);
         for (index, arg) in args.iter().enumerate() {

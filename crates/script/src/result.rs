@@ -1,6 +1,7 @@
-//! From Redis's values to Lua's and back.
+//! Conversion between RESP replies and Lua values.
 //!
-//! The names of fields are upvalues of the functions that need them, so that nobody has to look them up.
+//! Field names are upvalues of the functions that need them, which avoids interning them on each
+//! use.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -41,20 +42,20 @@ const FORMAT: c_int = ffi::lua_upvalueindex(11);
 const STRING: c_int = ffi::lua_upvalueindex(12);
 const COUNTED: c_int = ffi::lua_upvalueindex(13);
 
-/// Puts a reply of ours on the stack as a value of Lua.
+/// Pushes a command reply as a Lua value.
 ///
 /// # Safety
-/// Only in a function with the upvalues above, that Lua has called; `reply` is one whole reply, and
-/// stays where it is if an error is raised.
+/// Call only from a function called by Lua that has the upvalues above. `reply` must be one
+/// complete reply, owned outside the frames that an error skips.
 pub(crate) unsafe fn push(state: *mut lua_State, reply: &[u8]) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe { push_at(state, reply, &mut 0) }
 }
 
 unsafe fn push_at(state: *mut lua_State, reply: &[u8], at: &mut usize) {
     let kind = reply[*at];
     let line = line(reply, at);
-    // SAFETY: as the caller of `push` says.
+    // SAFETY: guaranteed by the caller of `push`.
     unsafe {
         match kind {
             b'$' => match number(line) {
@@ -98,13 +99,13 @@ unsafe fn push_at(state: *mut lua_State, reply: &[u8], at: &mut usize) {
             b'*' | b'>' | b'~' | b'%' | b'|' => {
                 push_collection(state, reply, at, kind, number(line))
             }
-            _ => unreachable!("our own replies are correct"),
+            _ => unreachable!("our own replies are valid RESP"),
         }
     }
 }
 
 unsafe fn push_field(state: *mut lua_State, name: c_int, text: &[u8]) {
-    // SAFETY: as the caller of `push` says.
+    // SAFETY: guaranteed by the caller of `push`.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
         ffi::lua_pushvalue(state, name);
@@ -114,7 +115,7 @@ unsafe fn push_field(state: *mut lua_State, name: c_int, text: &[u8]) {
 }
 
 unsafe fn push_collection(state: *mut lua_State, reply: &[u8], at: &mut usize, kind: u8, len: i64) {
-    // SAFETY: as the caller of `push` says.
+    // SAFETY: guaranteed by the caller of `push`.
     unsafe {
         if len < 0 {
             return ffi::lua_pushboolean(state, 0);
@@ -157,10 +158,10 @@ unsafe fn push_collection(state: *mut lua_State, reply: &[u8], at: &mut usize, k
     }
 }
 
-/// The rest of the line after its kind.
+/// Returns the rest of the line after the type byte.
 fn line<'r>(reply: &'r [u8], at: &mut usize) -> &'r [u8] {
     let start = *at + 1;
-    let end = start + memchr::memchr(b'\r', &reply[start..]).expect("our own replies are whole");
+    let end = start + memchr::memchr(b'\r', &reply[start..]).expect("our own replies are complete");
     *at = end + 2;
     &reply[start..end]
 }
@@ -179,13 +180,13 @@ fn double(line: &[u8]) -> f64 {
     std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// Writes the value on top of the stack as the script's reply, and takes it off.
+/// Pops the top value and writes it as the script's reply.
 ///
 /// # Safety
-/// Only in a function with the upvalues above, that Lua has called.
+/// Call only from a function called by Lua that has the upvalues above.
 pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
-    // SAFETY: as the caller says. Errors that are raised on the way leave a reply that begins too
-    // early; the host takes it back.
+    // SAFETY: guaranteed by the caller. An error raised midway leaves a partial reply, which the
+    // host discards.
     unsafe {
         let is_resp3 = (*shared).answer.protocol() == Protocol::Resp3;
         if ffi::lua_type(state, -1) == ffi::LUA_TTABLE
@@ -202,9 +203,9 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
     }
 }
 
-/// The text at a field of the table on top of the stack. It lives as long as the table does.
+/// Returns a string field of the table on top of the stack. It lives as long as the table.
 unsafe fn text_of<'a>(state: *mut lua_State, name: c_int) -> Option<&'a [u8]> {
-    // SAFETY: as the caller of `write` says.
+    // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         ffi::lua_pushvalue(state, name);
         ffi::lua_rawget(state, -2);
@@ -217,7 +218,7 @@ unsafe fn text_of<'a>(state: *mut lua_State, name: c_int) -> Option<&'a [u8]> {
 }
 
 unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) {
-    // SAFETY: as the caller of `write` says.
+    // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         let kind = ffi::lua_type(state, -1);
         if ffi::lua_checkstack(state, 5) == 0 || kind == ffi::LUA_TTABLE && !has_stack() {
@@ -243,13 +244,13 @@ unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
     }
 }
 
-/// As C's cast gives it on the processors that Redis is run on: what does not fit is the least integer.
+/// Matches C's cast on x86-64, as in Redis: out-of-range values become `i64::MIN`.
 fn integer(number: f64) -> i64 {
     if number >= 9_223_372_036_854_775_808.0 || number.is_nan() { i64::MIN } else { number as i64 }
 }
 
 unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) {
-    // SAFETY: as the caller of `write` says.
+    // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         if let Some(text) = text_of(state, ERR) {
             return reply.error(&String::from_utf8_lossy(text));
@@ -292,7 +293,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
     }
 }
 
-/// A text that must be one line.
+/// Writes a single-line reply, replacing CR and LF with spaces.
 fn one_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     reply.buffer_mut().push(kind);
     spaced(reply, text);
@@ -305,7 +306,7 @@ fn spaced(reply: &mut Reply, text: &[u8]) {
 }
 
 unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
-    // SAFETY: as the caller of `write` says.
+    // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         ffi::lua_pushvalue(state, VERBATIM);
         ffi::lua_rawget(state, -2);
@@ -313,7 +314,7 @@ unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
         if ffi::lua_type(state, -1) == ffi::LUA_TTABLE
             && let (Some(format), Some(text)) = (text_of(state, FORMAT), text_of(state, STRING))
         {
-            // Three letters, whatever the script says.
+            // The format is always three characters, whatever the script supplies.
             let mut letters = [b' '; 3];
             letters.iter_mut().zip(format).for_each(|(letter, byte)| *letter = *byte);
             letters
@@ -329,7 +330,7 @@ unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
 }
 
 unsafe fn write_collection(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) -> bool {
-    // SAFETY: as the caller of `write` says.
+    // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         for name in [MAP, SET] {
             ffi::lua_pushvalue(state, name);
@@ -351,7 +352,7 @@ unsafe fn write_collection(state: *mut lua_State, reply: &mut Reply, is_resp3: b
             };
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
-                // The key stays for the next step; a copy of it is written.
+                // Write a copy of the key; `lua_next` needs the original.
                 ffi::lua_pushvalue(state, -2);
                 write_value(state, reply, is_resp3);
                 if name == MAP {

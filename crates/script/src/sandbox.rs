@@ -1,9 +1,9 @@
-//! What scripts find, and what they cannot change.
+//! The sandbox: the read-only environment of scripts.
 //!
-//! Lua 5.1 has no tables that are read only. So scripts see an empty table in the place of each of ours,
-//! whose metatable looks things up in the real one and refuses to set anything; functions that go past
-//! metatables are replaced by ones that know these tables (`builtins`). The real ones are in upvalues
-//! and metatables, where no script gets at them.
+//! Lua 5.1 has no read-only tables, so each of ours is hidden behind an empty proxy whose metatable
+//! forwards reads and rejects writes. Functions that bypass metatables are replaced with
+//! proxy-aware versions (`builtins`). The real tables live in upvalues and metatables, out of reach
+//! of scripts.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int, c_void};
@@ -13,10 +13,10 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 
 use crate::{api, builtins, failure, library, machine, result};
 
-/// Marks the metatables of protected tables: its address is known to nobody else.
+/// Its address tags the metatables of protected tables; scripts cannot obtain it.
 static SEAL: u8 = 0;
 
-/// Where functions and tables lie in Lua's registry.
+/// Lua registry references to the sandbox's functions and tables.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Places {
     pub(crate) entry: c_int,
@@ -24,15 +24,15 @@ pub(crate) struct Places {
     pub(crate) describe: c_int,
     pub(crate) compile: c_int,
     pub(crate) load: c_int,
-    /// What the functions of libraries have as their globals.
+    /// The globals of library functions.
     pub(crate) functions: c_int,
-    /// What that looks things up in: while libraries are loaded, and else.
+    /// The metatable of those globals, and its `__index` tables for loading and running.
     functions_meta: c_int,
     loading: c_int,
     running: c_int,
 }
 
-/// Globals that stay as Lua has them.
+/// Lua globals exposed unchanged.
 const PLAIN: &[&CStr] = &[
     c"tostring",
     c"assert",
@@ -47,7 +47,7 @@ const PLAIN: &[&CStr] = &[
     c"getfenv",
     c"_VERSION",
 ];
-/// Libraries, Redis's among them.
+/// The exposed library tables, including Redis's.
 const LIBRARIES: &[&CStr] = &[
     c"string",
     c"table",
@@ -65,13 +65,13 @@ fn seal() -> *mut c_void {
     (&raw const SEAL).cast_mut().cast()
 }
 
-/// Whether the table at an index is one of ours.
+/// Whether the table at `index` is a read-only proxy.
 ///
 /// # Safety
-/// The state is alive and has room for two values.
+/// The state must be alive and have two free stack slots.
 #[inline]
 pub(crate) unsafe fn is_protected(state: *mut lua_State, index: c_int) -> bool {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         if ffi::lua_getmetatable(state, index) == 0 {
             return false;
@@ -83,12 +83,12 @@ pub(crate) unsafe fn is_protected(state: *mut lua_State, index: c_int) -> bool {
     }
 }
 
-/// Puts what is behind the protected table at an index on the stack.
+/// Pushes the real table behind the proxy at `index`.
 ///
 /// # Safety
-/// As for [`is_protected`], which has said yes.
+/// As for [`is_protected`], which must have returned true.
 pub(crate) unsafe fn push_real(state: *mut lua_State, index: c_int) {
-    // SAFETY: as the caller says.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_getmetatable(state, index);
         ffi::lua_rawgeti_(state, -1, 2);
@@ -96,7 +96,7 @@ pub(crate) unsafe fn push_real(state: *mut lua_State, index: c_int) {
     }
 }
 
-/// Puts a protected table in the place of the one on top of the stack.
+/// Replaces the table on top of the stack with a read-only proxy.
 pub(crate) unsafe fn protect(state: *mut lua_State) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
@@ -138,16 +138,16 @@ unsafe fn keep_function(state: *mut lua_State, function: lua_CFunction) -> c_int
     }
 }
 
-/// Makes the globals of a new state, and the thread of Lua in which scripts run.
+/// Creates the globals of a new state, and the Lua thread in which scripts run.
 pub(crate) fn build(lua: &Lua) -> mlua::Result<(*mut lua_State, Places)> {
     let globals = lua.globals();
     for (name, table) in crate::libraries::tables(lua)? {
         globals.raw_set(name, table)?;
     }
     let mut built = None;
-    // SAFETY: what is done to the stack is undone by mlua; nothing in the closure has to be dropped.
+    // SAFETY: mlua restores the stack; nothing in the closure needs dropping.
     unsafe { lua.exec_raw::<()>((), |state| built = Some(fill(state)))? };
-    Ok(built.expect("it was filled"))
+    Ok(built.expect("the sandbox was built"))
 }
 
 unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
@@ -172,7 +172,7 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
         }
         builtins::add_globals(state, real);
         seal_strings(state);
-        // Functions of libraries have the same, without `KEYS` and `ARGV`.
+        // Library functions get the same globals, without `KEYS` and `ARGV`.
         ffi::lua_createtable(state, 0, 40);
         ffi::lua_pushnil(state);
         while ffi::lua_next(state, real) != 0 {
@@ -193,7 +193,7 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
             ffi::lua_pushcclosure(state, machine::entry, result::NAMES.len() as c_int + 1);
             keep(state)
         };
-        // The thread takes them over, and so does what is compiled in it.
+        // The new thread inherits these globals, as does code compiled in it.
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, globals);
         ffi::lua_replace(state, ffi::LUA_GLOBALSINDEX);
         let thread = ffi::lua_newthread(state);
@@ -214,7 +214,7 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
     }
 }
 
-/// Puts the names of [`result::NAMES`] on the stack.
+/// Pushes the strings in [`result::NAMES`].
 pub(crate) unsafe fn push_names(state: *mut lua_State) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
@@ -225,8 +225,8 @@ pub(crate) unsafe fn push_names(state: *mut lua_State) {
     }
 }
 
-/// Of the table on top of the stack, which it takes, makes globals that cannot be changed: they, their
-/// metatable, and the table.
+/// Pops a table and turns it into read-only globals. Returns references to the proxy, its metatable
+/// and the real table.
 unsafe fn make_globals(state: *mut lua_State) -> (c_int, c_int, c_int) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
@@ -239,7 +239,7 @@ unsafe fn make_globals(state: *mut lua_State) -> (c_int, c_int, c_int) {
         ffi::lua_setfield(state, -2, c"_G".as_ptr());
         ffi::lua_pop(state, 1);
         ffi::lua_getmetatable(state, -1);
-        // Who asks for their metatable gets one that cannot be changed either.
+        // `getmetatable` returns a table that is also read-only.
         ffi::lua_createtable(state, 0, 0);
         protect(state);
         ffi::lua_setfield(state, -2, c"__metatable".as_ptr());
@@ -248,7 +248,7 @@ unsafe fn make_globals(state: *mut lua_State) -> (c_int, c_int, c_int) {
     }
 }
 
-/// Looking up what is not in the table on top of the stack becomes an error.
+/// Makes reading a missing key of the table on top of the stack an error.
 pub(crate) unsafe fn refuse_unknown(state: *mut lua_State) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
@@ -271,7 +271,8 @@ unsafe fn seal_strings(state: *mut lua_State) {
     }
 }
 
-/// Puts the function on top of the stack among those of libraries, while one is loaded.
+/// Gives the function on top of the stack the library globals, switched to their load-time
+/// contents.
 pub(crate) unsafe fn begin_load(state: *mut lua_State, places: Places) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
@@ -281,14 +282,14 @@ pub(crate) unsafe fn begin_load(state: *mut lua_State, places: Places) {
     }
 }
 
-/// A library has been loaded, or not.
+/// Restores the run-time globals after a library load, successful or not.
 pub(crate) unsafe fn end_load(state: *mut lua_State, places: Places) {
     // SAFETY: it sets a field that exists, which needs no memory.
     unsafe { look_up_in(state, places, places.running) };
 }
 
 unsafe fn look_up_in(state: *mut lua_State, places: Places, table: c_int) {
-    // SAFETY: as the callers say.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, places.functions_meta);
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, table);

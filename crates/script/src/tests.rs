@@ -1,4 +1,4 @@
-//! Scripts against a small host: what they compute, what they cannot do.
+//! Runs scripts against a mock host to test their results and the sandbox.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use slotward_resp::{Args, OwnedArgs, Protocol, Reply};
 
 use crate::{Called, Ending, Host, Machine, Script, Spread, Step, Tick};
 
-/// Keeps strings and counts what it was asked.
+/// A mock host that stores strings and counts calls.
 struct Store {
     reply: Reply,
     strings: BTreeMap<Vec<u8>, Vec<u8>>,
     ticks: u32,
-    /// The script is to stand still so many times.
+    /// Number of times to pause the script.
     pauses: u32,
-    /// The script is to die after so many ticks.
+    /// Number of ticks before the script is killed.
     dies_after: u32,
-    /// Commands that have to wait first.
+    /// Number of commands that block first.
     waits: u32,
 }
 
@@ -40,7 +40,7 @@ impl Host for Store {
             }
             b"get" => reply.bulk_or_null(self.strings.get(&argv[1]).map(Vec::as_slice)),
             b"count" => reply.integer(argv.len() as i64 - 1),
-            // Whatever reply a test wants.
+            // Returns a reply chosen by the test.
             b"reply" => reply.raw(&argv[1]),
             _ => reply.error("ERR unknown command"),
         }
@@ -80,7 +80,7 @@ fn machine() -> Machine {
     Machine::new(64 << 20, 1).expect("memory for an interpreter")
 }
 
-/// Runs a script to its end; gives the reply, or the error as one.
+/// Runs a script to completion and returns its reply or error reply.
 fn run_in(
     machine: &mut Machine,
     host: &mut Store,
@@ -244,7 +244,7 @@ fn what_is_ours_cannot_be_changed() {
         let error = run(code);
         assert!(error.contains("Attempt to modify a readonly table"), "{code}: {error}");
     }
-    // What is changed in one's own function is gone with the next run.
+    // Changes to the script's own function do not persist to the next run.
     let mut machine = machine();
     for _ in 0..2 {
         let got = run_in(
@@ -267,7 +267,7 @@ fn all_that_is_there_can_be_seen() {
     );
 }
 
-/// Ways out that security advisories for Redis and reports for Lua 5.1 tell of.
+/// Sandbox escapes from Redis security advisories and Lua 5.1 bug reports.
 #[test]
 fn known_escapes_fail() {
     for (why, code, want) in [
@@ -412,7 +412,7 @@ fn scripts_die_whatever_they_catch() {
             got.contains("Script killed by user with SCRIPT KILL") || got.contains("error"),
             "{code}: {got}"
         );
-        // And the next one lives.
+        // The next script runs normally.
         let mut host = Store::new(Protocol::Resp2);
         let code = "local n = 0 for i = 1, 1e5 do n = n + 1 end return n";
         assert_eq!(run_in(&mut machine, &mut host, code, &[], &[]), ":100000\r\n");

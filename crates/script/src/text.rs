@@ -1,4 +1,4 @@
-//! A script as a text: its digest, what its first line says, which keys it can touch.
+//! Script source and its metadata: digest, shebang flags and key access.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -7,12 +7,12 @@ use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 
 use crate::keys::{self, KeysOf};
 
-/// The SHA1 of a text in hexadecimal, lower case: the name of a script.
+/// A SHA1 digest in lowercase hexadecimal, which identifies a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sha([u8; 40]);
 
 impl Sha {
-    /// That of a text.
+    /// Computes the digest of `text`.
     pub fn of(text: &[u8]) -> Sha {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut hex = [0; 40];
@@ -23,7 +23,7 @@ impl Sha {
         Sha(hex)
     }
 
-    /// The one that a client has written, in any case. `None` if it is not as long as one.
+    /// Parses a client-supplied digest, ignoring case. `None` if the length is wrong.
     #[inline]
     pub fn parse(text: &[u8]) -> Option<Sha> {
         let mut hex: [u8; 40] = text.try_into().ok()?;
@@ -31,12 +31,12 @@ impl Sha {
         Some(Sha(hex))
     }
 
-    /// Its digits.
+    /// The hex digits.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Its digits as text; what a client wrote in their place is shown as replacement characters.
+    /// The hex digits as a string; invalid UTF-8 from a client becomes replacement characters.
     pub fn to_text(&self) -> String {
         String::from_utf8_lossy(&self.0).into_owned()
     }
@@ -48,22 +48,22 @@ impl std::fmt::Debug for Sha {
     }
 }
 
-/// What a script or a function says it does and needs.
+/// The flags declared by a script or function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags(u8);
 
 impl ScriptFlags {
-    /// It says nothing.
+    /// No flags.
     pub const NONE: ScriptFlags = ScriptFlags(0);
-    /// It writes nothing.
+    /// Does not write.
     pub const NO_WRITES: ScriptFlags = ScriptFlags(1);
-    /// It runs also when memory is used up.
+    /// May run when out of memory.
     pub const ALLOW_OOM: ScriptFlags = ScriptFlags(2);
-    /// It runs also on a replica whose data are stale.
+    /// May run on a stale replica.
     pub const ALLOW_STALE: ScriptFlags = ScriptFlags(4);
-    /// It does not run in a cluster.
+    /// Must not run in cluster mode.
     pub const NO_CLUSTER: ScriptFlags = ScriptFlags(8);
-    /// It may touch keys of several slots in a cluster.
+    /// May access keys in multiple slots in cluster mode.
     pub const CROSS_SLOT: ScriptFlags = ScriptFlags(16);
 
     const NAMED: &'static [(ScriptFlags, &'static str)] = &[
@@ -80,7 +80,7 @@ impl ScriptFlags {
         named.clone().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| *flag)
     }
 
-    /// Both sets.
+    /// The union of both sets.
     #[must_use]
     pub const fn and(self, other: ScriptFlags) -> ScriptFlags {
         ScriptFlags(self.0 | other.0)
@@ -92,13 +92,13 @@ impl ScriptFlags {
         self.0 & other.0 == other.0
     }
 
-    /// The names of those in the set.
+    /// The names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         ScriptFlags::NAMED.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
     }
 }
 
-/// A script that `EVAL` or `SCRIPT LOAD` brought.
+/// A script submitted by `EVAL` or `SCRIPT LOAD`.
 #[derive(Debug)]
 pub struct Script {
     sha: Sha,
@@ -106,17 +106,17 @@ pub struct Script {
     flags: Option<ScriptFlags>,
     code_at: usize,
     keeps_to_keys: bool,
-    /// It was forgotten: interpreters that have compiled it must not run it any more.
+    /// Removed from the script cache: interpreters that compiled it must no longer run it.
     gone: AtomicBool,
-    /// Counts up with every use; the least goes first when there are too many.
+    /// Logical time of last use, for LRU eviction.
     used: AtomicU64,
 }
 
 impl Script {
-    /// A script; `keys_of` tells where commands have their keys.
+    /// Creates a script. `keys_of` returns each command's key positions.
     ///
     /// # Errors
-    /// When its first line names another engine or flags that are not known: the text for the client.
+    /// Returns the error message for the client if the shebang has an unknown engine or flag.
     pub fn new(text: &[u8], keys_of: KeysOf<'_>) -> Result<Script, String> {
         let (flags, code_at) = match text.starts_with(b"#!") {
             true => {
@@ -136,43 +136,43 @@ impl Script {
         })
     }
 
-    /// Its name.
+    /// The script's digest.
     pub fn sha(&self) -> &Sha {
         &self.sha
     }
 
-    /// All of it.
+    /// The full source, including any shebang.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// What is compiled: from the line break after `#!lua` on, so that lines keep their numbers.
+    /// The source to compile. Starts at the newline after `#!lua`, to preserve line numbers.
     pub fn code(&self) -> &[u8] {
         &self.text[self.code_at..]
     }
 
-    /// What it says of itself; `None` if it says nothing, as scripts did before Redis 7.
+    /// The shebang flags; `None` without a shebang, as before Redis 7.
     pub fn flags(&self) -> Option<ScriptFlags> {
         self.flags
     }
 
-    /// Whether it can touch no key but those that its caller declares, whatever happens.
+    /// Whether the script provably accesses only its declared keys.
     pub fn keeps_to_keys(&self) -> bool {
         self.keeps_to_keys
     }
 
-    /// Says that it was forgotten.
+    /// Marks the script as removed from the cache.
     pub fn forget(&self) {
         self.gone.store(true, Ordering::Release);
     }
 
-    /// Whether it was forgotten.
+    /// Whether the script was removed from the cache.
     #[inline]
     pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
 
-    /// Notes a use at this moment of any clock that goes forward.
+    /// Records a use at time `at` of any monotonic clock.
     #[inline]
     pub fn note_use(&self, at: u64) {
         self.used.store(at, Ordering::Relaxed);
@@ -184,8 +184,8 @@ impl Script {
     }
 }
 
-/// The words of a first line, in quotes or not, as an inline command has them. `None` if quotes do not
-/// match.
+/// Splits a shebang line with the quoting rules of inline commands. `None` if quotes are
+/// unbalanced.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut buffer, mut spans) = ([line, b"\n"].concat(), Vec::new());
     let decoded =
@@ -194,7 +194,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(Args::new(&buffer, &spans).iter().map(<[u8]>::to_vec).collect())
 }
 
-/// What `#!lua flags=…` says, and where the line ends.
+/// Parses `#!lua flags=…`. Returns the flags and the end of the line.
 fn first_line(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     let end = text.iter().position(|byte| *byte == b'\n').ok_or("Invalid script shebang")?;
     let words = words(&text[..end]).ok_or("Invalid engine in script shebang")?;

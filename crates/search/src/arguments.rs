@@ -1,4 +1,4 @@
-//! A command's arguments, read from the left.
+//! A cursor over a command's arguments.
 
 use std::str::FromStr;
 
@@ -7,14 +7,14 @@ use crate::error::SearchError;
 const MISSING: &str = "Expected an argument, but none provided";
 const UNFIT: &str = "Could not convert argument to expected type";
 
-/// A number that is one, but not of those that make sense.
+/// Error for a well-formed number that is out of range.
 pub(crate) const OUTSIDE: &str = "Value is outside acceptable bounds";
 
 /// The arguments that have not been read yet.
 #[derive(Debug, Clone)]
 pub(crate) struct Arguments<'a> {
     rest: &'a [&'a [u8]],
-    /// Whether a word before `AS name TYPE` is a field, even if an option has the same name.
+    /// Whether an argument before `AS name TYPE` is a field, even if an option has the same name.
     prefers_fields: bool,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Arguments<'a> {
         Some(first)
     }
 
-    /// Whether this word comes next, in any case. If so, it is read.
+    /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
     pub(crate) fn has(&mut self, word: &str) -> bool {
         let found = self.peek().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
             && !(self.prefers_fields && self.is_at_field());
@@ -62,12 +62,12 @@ impl<'a> Arguments<'a> {
         found
     }
 
-    /// The argument of a word.
+    /// Reads the value of option `of`.
     pub(crate) fn value(&mut self, of: &str) -> Result<&'a [u8], SearchError> {
         self.next().ok_or_else(|| SearchError::arguments(of, MISSING))
     }
 
-    /// The argument of a word, which is a number.
+    /// Reads the numeric value of option `of`.
     pub(crate) fn number<N: FromStr>(&mut self, of: &str) -> Result<N, SearchError> {
         let value = self.value(of)?;
         let is_number = || parse::<i128>(value).is_some();
@@ -75,7 +75,7 @@ impl<'a> Arguments<'a> {
         parse(value).ok_or_else(unfit)
     }
 
-    /// The same, above zero.
+    /// Reads the numeric value of option `of`, which must be positive.
     pub(crate) fn positive<N: FromStr + Default + PartialOrd>(
         &mut self,
         of: &str,
@@ -85,7 +85,7 @@ impl<'a> Arguments<'a> {
         if fits { Ok(number) } else { Err(SearchError::arguments(of, OUTSIDE)) }
     }
 
-    /// The next arguments, all of which a word needs.
+    /// Reads the `N` required values of option `of`.
     pub(crate) fn take<const N: usize>(&mut self, of: &str) -> Result<[&'a [u8]; N], SearchError> {
         let missing = || SearchError::new(format!("{of} requires {N} arguments"));
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or_else(missing)?;
@@ -93,17 +93,17 @@ impl<'a> Arguments<'a> {
         Ok(*taken)
     }
 
-    /// What was read since another place.
+    /// The arguments consumed since `start`.
     pub(crate) fn since(&self, start: &Arguments<'a>) -> &'a [&'a [u8]] {
         &start.rest[..start.rest.len() - self.rest.len()]
     }
 
-    /// Reads all that is left.
+    /// Consumes all remaining arguments.
     pub(crate) fn skip_all(&mut self) {
         self.rest = &[];
     }
 
-    /// As many arguments as the next one says.
+    /// Reads a count-prefixed list.
     pub(crate) fn list(&mut self, of: &str) -> Result<&'a [&'a [u8]], SearchError> {
         let count: usize = self.number(of)?;
         if count > self.rest.len() {
@@ -115,7 +115,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// A number as a client writes it.
+/// Parses a numeric argument.
 pub(crate) fn parse<N: FromStr>(text: &[u8]) -> Option<N> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }

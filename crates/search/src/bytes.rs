@@ -1,9 +1,9 @@
-//! Looking for bytes in bytes, in time that no client can blow up.
+//! Substring search in linear time, even for adversarial input.
 
-/// The longest part for which comparing at each place is quicker than a table.
+/// Maximum needle length for which naive search beats Knuth-Morris-Pratt.
 const SHORT: usize = 16;
 
-/// Where a part begins in a text. The same bytes can belong to several.
+/// Start offsets of all matches, including overlapping ones.
 fn places<'t>(text: &'t [u8], part: &'t [u8]) -> Box<dyn Iterator<Item = usize> + 't> {
     if part.len() <= SHORT {
         let is_part = move |(_, window): &(usize, &[u8])| *window == part;
@@ -11,7 +11,8 @@ fn places<'t>(text: &'t [u8], part: &'t [u8]) -> Box<dyn Iterator<Item = usize> 
             text.windows(part.len().max(1)).enumerate().filter(is_part).map(|found| found.0),
         );
     }
-    // Entry `n`: how many bytes at the end of the first `n + 1` are also its beginning.
+    // KMP failure table: entry `n` is the length of the longest proper prefix of the first `n + 1`
+    // bytes that is also their suffix.
     let mut borders = vec![0; part.len()];
     let mut known = 0;
     for at in 1..part.len() {
@@ -31,12 +32,12 @@ fn places<'t>(text: &'t [u8], part: &'t [u8]) -> Box<dyn Iterator<Item = usize> 
     }))
 }
 
-/// Whether a part is in a text.
+/// Whether `text` contains `needle`.
 pub(crate) fn contains(text: &[u8], part: &[u8]) -> bool {
     memchr::memmem::find(text, part).is_some()
 }
 
-/// How often a part is in a text.
+/// Counts the occurrences of `needle` in `text`.
 pub(crate) fn count(text: &[u8], part: &[u8]) -> usize {
     if part.is_empty() { text.len() + 1 } else { places(text, part).count() }
 }

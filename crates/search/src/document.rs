@@ -1,62 +1,62 @@
-//! Documents as they come in.
+//! Input documents.
 
 use std::borrow::Cow;
 
-/// Where the caller finds a document again. The index only keeps it, and can choose documents by its partition.
+/// The caller's handle for a document. Opaque to the index, except that it can filter by partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Locator(pub u64);
 
 impl Locator {
-    /// The bits from this one up name the partition. There is room for the slots of a cluster.
+    /// The bits from this one up hold the partition. They are enough for all cluster slots.
     pub const PARTITION_SHIFT: u32 = 50;
 
-    /// The part of all documents that it is in.
+    /// The document's partition.
     pub(crate) fn partition(self) -> usize {
         (self.0 >> Self::PARTITION_SHIFT) as usize
     }
 }
 
-/// A document's number in an index. A changed text gives it a new one.
+/// A document's ID in an index. Changing a text field assigns a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DocNumber(pub u32);
 
 /// A hash or a JSON document.
 pub trait Document {
-    /// Its key, for people who look for what is wrong with it.
+    /// The document's key, for error reports.
     fn key(&self) -> &[u8];
 
-    /// What it has at a hash's field or a JSON path.
+    /// Reads a hash field or JSON path.
     fn read(&self, source: &[u8]) -> Content<'_>;
 }
 
-/// What a document has at a place.
+/// The content of a hash field or JSON path.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content<'d> {
-    /// Nothing, or null.
+    /// Absent or null.
     Missing,
     /// A hash's field, or one string, number or boolean of a JSON document.
     One(Item<'d>),
-    /// Several, in JSON documents.
+    /// Multiple JSON values.
     List(Vec<Item<'d>>),
 }
 
 /// A value of a document.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Item<'d> {
-    /// A string, or what a hash's field holds.
+    /// A JSON string or hash field value.
     Text(Cow<'d, [u8]>),
     /// A number of a JSON document.
     Number(f64),
     /// A boolean of a JSON document.
     Bool(bool),
-    /// An array of numbers among several values of a JSON document: one of its vectors.
+    /// A numeric array in a multi-value JSON field: one of its vectors.
     Numbers(Cow<'d, [f64]>),
-    /// What no field can take, such as an object.
+    /// A value that cannot be indexed, such as an object.
     Other,
 }
 
 impl<'d> Content<'d> {
-    /// Its values, one after the other.
+    /// The values as a slice.
     pub(crate) fn items(&self) -> &[Item<'d>] {
         match self {
             Content::Missing => &[],

@@ -1,4 +1,4 @@
-//! The documents of an index: their numbers, and which of them exist for whom.
+//! The document table: ID allocation and visibility to queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -8,76 +8,77 @@ use roaring::RoaringBitmap;
 use crate::document::{DocNumber, Locator};
 use crate::store::{Pieces, bitmap_bytes, vec_bytes};
 
-/// What a document's score is computed with.
+/// Per-document scoring inputs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Weights {
     pub(crate) score: f32,
-    /// Words by their weights.
+    /// Weighted term count.
     pub(crate) length: u32,
-    /// How often its most frequent word is in it.
+    /// Highest term frequency in the document.
     pub(crate) frequency_max: u32,
 }
 
-/// Those of a document without words.
+/// The weights of a document without terms.
 pub(crate) const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
 
 /// The documents of an index.
 ///
-/// A query that rests holds a [`Pin`]. For it, documents are those that there were when it took that:
-/// one that changes meanwhile has a new number, and would be found twice or not at all.
+/// A suspended query holds a [`Pin`] and sees a snapshot of the document set. Otherwise a document
+/// updated in the meantime, which gets a new ID, could match twice or not at all.
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
-    // Apart, since a query that finds a third of all documents needs only some of this of each.
+    // Stored as separate columns, since a query with many matches reads only some of them.
     locators: Pieces<Locator>,
     weights: Pieces<Weights>,
-    /// Of all texts, to see whether they have changed. Like weights, they take no memory where there are no texts.
+    /// Hash of all text fields, for change detection. Like the weights, uses no memory without
+    /// text.
     fingerprints: Pieces<u64>,
     alive: Bits,
     len: usize,
     length_sum: u64,
-    /// No document has ever had a score that is further from 0.
+    /// Highest absolute document score ever seen.
     score_max: f32,
-    /// Numbers that can be given again: nothing in the index has them.
+    /// Reusable IDs that nothing in the index references.
     free: RoaringBitmap,
-    /// Gone, but words still have them.
+    /// Deleted documents that posting lists still reference.
     gone: RoaringBitmap,
-    /// A query takes one while others read, too.
+    /// Behind a mutex because queries take pins under a shared borrow.
     pins: Mutex<VecDeque<(u64, Weak<()>)>>,
-    /// Changes while there are pins: number of the change, by document.
+    /// Sequence numbers of insertions and deletions made while pins exist, by document.
     born: BTreeMap<u32, u64>,
     died: BTreeMap<u32, u64>,
-    /// The documents of these changes, the last one at the end.
+    /// The documents of those changes, oldest first.
     changed: VecDeque<u32>,
     changes: u64,
 }
 
-/// Keeps the documents of a moment for a query that goes on later.
+/// Pins a snapshot of the document set for a query that resumes later.
 #[derive(Debug, Clone)]
 pub(crate) struct Pin {
     change: u64,
-    /// One more than the highest number at that moment. What comes later is nothing to the query: it could
-    /// never catch up with writers.
+    /// Exclusive upper bound on IDs in the snapshot. The query ignores later IDs, or it might never
+    /// catch up with writers.
     pub(crate) end: u32,
     _alive: Arc<()>,
 }
 
 impl Documents {
-    /// How many there are.
+    /// Number of live documents.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// One more than the highest number.
+    /// Exclusive upper bound on document IDs.
     pub(crate) fn end(&self) -> u32 {
         self.locators.len() as u32
     }
 
-    /// Words of a document, on average.
+    /// Average document length in terms.
     pub(crate) fn length_average(&self) -> f64 {
         self.length_sum as f64 / self.len.max(1) as f64
     }
 
-    /// No document's own score is further from 0.
+    /// Upper bound on the absolute document score.
     pub(crate) fn score_max(&self) -> f64 {
         self.score_max.into()
     }
@@ -92,30 +93,31 @@ impl Documents {
         self.weights.get(doc).unwrap_or(&PLAIN)
     }
 
-    /// The weights from the beginning of a window on, which lies in one piece. Those that are missing are [`PLAIN`].
+    /// The weights from the start of a window, which never spans chunks. Missing entries are
+    /// [`DEFAULT_WEIGHTS`].
     pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
         const { assert!((1u32 << Pieces::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
         self.weights.from(doc)
     }
 
-    /// The document is somewhere else now, or has another score.
+    /// Updates a document's locator and score.
     pub(crate) fn update(&mut self, doc: u32, locator: Locator, score: f32) {
         self.locators[doc] = locator;
         self.score_max = self.score_max.max(score.abs());
         self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, PLAIN);
     }
 
-    /// Where a document is, if it exists.
+    /// The document's locator, if it exists.
     pub(crate) fn find(&self, DocNumber(doc): DocNumber) -> Option<Locator> {
         self.alive.has(doc).then(|| self.locators[doc])
     }
 
-    /// Whether a document exists and has the texts with this fingerprint.
+    /// Whether the document exists and its text fields have this fingerprint.
     pub(crate) fn has_texts(&self, DocNumber(doc): DocNumber, fingerprint: u64) -> bool {
         self.alive.has(doc) && self.fingerprints.get(doc).copied().unwrap_or(0) == fingerprint
     }
 
-    /// Whether a query sees this document.
+    /// Whether the document is visible to a query.
     #[inline]
     pub(crate) fn sees(&self, pin: Option<&Pin>, doc: u32) -> bool {
         let alive = self.alive.has(doc);
@@ -127,7 +129,8 @@ impl Documents {
         was_there && (alive || self.died.get(&doc).is_some_and(|&died| died > pin.change))
     }
 
-    /// Clears the bits of documents that a query does not see. The first bit is that of `base`, a multiple of 64.
+    /// Clears the bits of documents that are invisible to a query. Bit 0 is `base`, a multiple of
+    /// 64.
     pub(crate) fn keep_seen(&self, pin: Option<&Pin>, base: u32, marks: &mut [u64]) {
         for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
             let mut seen = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
@@ -144,7 +147,8 @@ impl Documents {
     pub(crate) fn pin(&self) -> Pin {
         let alive = Arc::new(());
         let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
-        // An index that nobody changes, or that has an old cursor, has nobody else to forget them.
+        // Prune dropped pins here: nothing else does if the index has no writes or has a long-lived
+        // cursor.
         if pins.len() == pins.capacity() {
             pins.retain(|(_, pin)| pin.strong_count() > 0);
             let room = pins.len();
@@ -154,7 +158,7 @@ impl Documents {
         Pin { change: self.changes, end: self.end(), _alive: alive }
     }
 
-    /// Gives a document a number.
+    /// Adds a document and returns its ID.
     pub(crate) fn add(&mut self, locator: Locator, weights: Weights, fingerprint: u64) -> u32 {
         let doc = match self.free.min() {
             Some(doc) => {
@@ -164,7 +168,7 @@ impl Documents {
             }
             None => {
                 self.locators.push(locator);
-                u32::try_from(self.locators.len() - 1).expect("four billion documents have no room")
+                u32::try_from(self.locators.len() - 1).expect("document IDs fit in u32")
             }
         };
         self.score_max = self.score_max.max(weights.score.abs());
@@ -181,7 +185,8 @@ impl Documents {
         doc
     }
 
-    /// Removes a document. Says whether its fields can go at once, since no query needs them.
+    /// Removes a document. Returns whether its fields can be cleared immediately because no query
+    /// needs them.
     pub(crate) fn remove(&mut self, doc: u32) -> bool {
         assert!(self.alive.has(doc), "a document was removed twice");
         self.alive.set(doc, false);
@@ -197,8 +202,9 @@ impl Documents {
         true
     }
 
-    /// Some documents that were kept for queries, and that none of those left can see. Their fields can go, and then
-    /// [`bury`](Documents::bury) takes them. `None` if no change is old enough.
+    /// Returns a batch of deleted documents that no remaining query can see. The caller clears
+    /// their fields, then calls [`add_tombstone`](Documents::add_tombstone). Returns `None` if no
+    /// change is old enough.
     pub(crate) fn release(&mut self, changes_max: u32) -> Option<Vec<u32>> {
         let forgotten = self.changes - self.changed.len() as u64;
         let until = self.oldest_pin().unwrap_or(self.changes);
@@ -219,22 +225,22 @@ impl Documents {
         (until > forgotten).then_some(released)
     }
 
-    /// Only words have this document now.
+    /// Records that only posting lists still reference this document.
     pub(crate) fn bury(&mut self, doc: u32) {
         self.gone.insert(doc);
     }
 
-    /// How many documents words have that exist no more.
+    /// Number of deleted documents still in posting lists.
     pub(crate) fn gone(&self) -> u64 {
         self.gone.len()
     }
 
-    /// The same documents, for a sweep that gives them to [`free`](Documents::free) at its end.
+    /// Takes the tombstones for a sweep, which passes them to [`free`](Documents::free) when done.
     pub(crate) fn take_gone(&mut self) -> RoaringBitmap {
         std::mem::take(&mut self.gone)
     }
 
-    /// Nothing in the index has these numbers any more.
+    /// Makes swept IDs available for reuse.
     pub(crate) fn free(&mut self, swept: &RoaringBitmap) {
         self.free |= swept;
     }
@@ -243,7 +249,7 @@ impl Documents {
         self.oldest_pin().is_some()
     }
 
-    /// The last change that all queries see, if some rest.
+    /// The latest change visible to all suspended queries, if there are any.
     fn oldest_pin(&mut self) -> Option<u64> {
         let pins = self.pins.get_mut().unwrap_or_else(PoisonError::into_inner);
         while pins.front().is_some_and(|(_, pin)| pin.strong_count() == 0) {
@@ -252,7 +258,7 @@ impl Documents {
         pins.front().map(|(change, _)| *change)
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let bitmaps = bitmap_bytes(&self.free) + bitmap_bytes(&self.gone);
         let columns =
@@ -261,7 +267,7 @@ impl Documents {
     }
 }
 
-/// A bit for each document: faster to ask than a bitmap that saves memory.
+/// A dense bitset of documents. Lookups are faster than in a compressed bitmap.
 #[derive(Debug, Default)]
 struct Bits {
     words: Vec<u64>,

@@ -1,26 +1,26 @@
-//! Refusals, in the words that clients read.
+//! Client-facing errors.
 
 use std::borrow::Cow;
 use std::fmt;
 
-/// Why a definition, a document or a query is refused.
+/// An invalid definition, document or query.
 ///
-/// One type with a text, since no caller decides by the kind of a mistake: each is the client's.
+/// Only a message: all are client errors, and no caller matches on the kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchError(Cow<'static, str>);
 
 impl SearchError {
-    /// A refusal with this text.
+    /// Creates an error with this message.
     pub fn new(text: impl Into<Cow<'static, str>>) -> SearchError {
         SearchError(text.into())
     }
 
-    /// The text without a position: clients look for `Syntax error at offset`.
+    /// A query syntax error. Clients match on `Syntax error at offset`.
     pub(crate) fn syntax(offset: usize, near: &[u8]) -> SearchError {
         SearchError(format!("Syntax error at offset {offset} near {}", text(near)).into())
     }
 
-    /// Arguments that do not fit the word before them.
+    /// Invalid arguments for option `of`.
     pub(crate) fn arguments(of: &str, why: &str) -> SearchError {
         SearchError(format!("Bad arguments for {of}: {why}").into())
     }
@@ -34,7 +34,7 @@ impl fmt::Display for SearchError {
 
 impl std::error::Error for SearchError {}
 
-/// What a client sent, to be shown to people.
+/// Converts client input to a string for display.
 pub(crate) fn text(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(bytes)
 }

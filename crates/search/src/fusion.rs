@@ -1,31 +1,31 @@
-//! `COMBINE`: one order out of two, that of a text search and that of a vector search.
+//! `COMBINE`: fuses the rankings of a text search and a vector search.
 
 use crate::arguments::{Arguments, OUTSIDE};
 use crate::definition::Metric;
 use crate::error::{SearchError, text};
 
-/// How two orders become one.
+/// A fusion method.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fusion {
-    /// `RRF`: by the places in both orders.
+    /// `RRF`: reciprocal rank fusion.
     Ranks {
-        /// `CONSTANT`: the higher, the less the first places count.
+        /// `CONSTANT`: higher values reduce the advantage of top ranks.
         constant: f64,
-        /// `WINDOW`: how many documents of each order count.
+        /// `WINDOW`: number of documents taken from each ranking.
         window: usize,
     },
-    /// `LINEAR`: by the scores.
+    /// `LINEAR`: weighted sum of scores.
     Scores {
-        /// `ALPHA`: how much that of the text search counts.
+        /// `ALPHA`: weight of the text score.
         text: f64,
-        /// `BETA`: how much the nearness of the vectors counts.
+        /// `BETA`: weight of the vector similarity.
         vector: f64,
-        /// `WINDOW`: how many documents of each order count.
+        /// `WINDOW`: number of documents taken from each ranking.
         window: usize,
     },
 }
 
-/// Documents of each order that count unless the query says something else.
+/// Default `WINDOW`.
 const WINDOW: usize = 20;
 
 impl Default for Fusion {
@@ -35,7 +35,8 @@ impl Default for Fusion {
 }
 
 impl Fusion {
-    /// Reads what stands behind `COMBINE`: a method, a count, names and values. Also gives the name of the score.
+    /// Parses the arguments after `COMBINE`: a method, a count, and name-value pairs. Also returns
+    /// the score's alias.
     pub(crate) fn parse<'a>(
         rest: &mut Arguments<'a>,
     ) -> Result<(Fusion, Option<&'a [u8]>), SearchError> {
@@ -79,13 +80,13 @@ impl Fusion {
         if fits { Ok(()) } else { Err(SearchError::arguments(name, OUTSIDE)) }
     }
 
-    /// How many documents of each order count.
+    /// Number of documents taken from each ranking.
     pub(crate) fn window(&self) -> usize {
         let (Fusion::Ranks { window, .. } | Fusion::Scores { window, .. }) = self;
         *window
     }
 
-    /// What a document gets for its place in one of the orders, and for its score there.
+    /// One ranking's contribution to a document's fused score.
     pub(crate) fn share(&self, is_text: bool, place: usize, score: f64) -> f64 {
         match *self {
             Fusion::Ranks { constant, .. } => 1.0 / (constant + place as f64 + 1.0),
@@ -96,7 +97,7 @@ impl Fusion {
 }
 
 impl Metric {
-    /// How near vectors are, from 0 to 1 for those of length 1, when this is their distance.
+    /// Converts a distance to a similarity, which is between 0 and 1 for unit vectors.
     pub(crate) fn nearness(self, distance: f64) -> f64 {
         match self {
             Metric::L2 => 1.0 / (1.0 + distance),

@@ -1,32 +1,32 @@
-//! The first documents of an answer, for `FT.SEARCH`.
+//! Top-k result collection for `FT.SEARCH`.
 
 use crate::aggregate::{Order, Row, SortKey, Sorter};
 use crate::run::{Batch, Threshold};
 use crate::value::Value;
 
-/// The most rows that can be asked for, offset included. They are kept while others are looked for.
+/// Maximum offset plus count. These rows stay in memory during the search.
 const ROWS_MAX: usize = 1_000_000;
 
-/// Counts the documents that fit, and keeps those that are wanted.
+/// Counts matches and retains the requested page.
 #[derive(Debug)]
 pub struct Hits {
     sorter: Sorter,
     offset: usize,
-    /// Documents that fit, and were only counted.
+    /// Number of matches that were counted without being collected.
     counted: u64,
-    /// The highest score, if the others are shown as parts of it.
+    /// The highest score, if scores are normalized.
     highest: Option<f64>,
-    /// It counts no further.
+    /// Counting stops at this total.
     enough: u64,
 }
 
 impl Hits {
-    /// The best documents by their scores, so many after as many others.
+    /// Collects `count` documents after `offset`, by descending score.
     pub fn by_score(offset: usize, count: usize) -> Hits {
         Hits::new(SortKey::Score, false, offset, count)
     }
 
-    /// The first documents by the first value of their rows, or the last ones.
+    /// Collects documents sorted by their first column.
     pub fn by_value(highest_first: bool, offset: usize, count: usize) -> Hits {
         Hits::new(SortKey::Value(0, highest_first), highest_first, offset, count)
     }
@@ -43,25 +43,25 @@ impl Hits {
         }
     }
 
-    /// Shows scores as parts of the highest one.
+    /// Divides all scores by the highest.
     #[must_use]
     pub fn normalized(mut self) -> Hits {
         self.highest = Some(0.0);
         self
     }
 
-    /// Wants no more documents than so many, and counts no further.
+    /// Stops collecting and counting after `total_max` matches.
     #[must_use]
     pub(crate) fn up_to(self, enough: u64) -> Hits {
         Hits { enough, ..self }
     }
 
-    /// Whether more documents could change the answer.
+    /// Whether more documents could change the result.
     pub fn wants_more(&self) -> bool {
         self.total() < self.enough
     }
 
-    /// Takes documents in. The batch learns which others need only be counted.
+    /// Consumes a batch and updates its threshold, beyond which matches are only counted.
     pub fn add(&mut self, batch: &mut Batch) {
         let width = batch.values.len().checked_div(batch.rows.len()).unwrap_or_default();
         let mut values = batch.values.drain(..);
@@ -90,12 +90,12 @@ impl Hits {
         }
     }
 
-    /// How many documents fit.
+    /// Total number of matches.
     pub fn total(&self) -> u64 {
         (self.sorter.added() + self.counted).min(self.enough)
     }
 
-    /// Those that are wanted, in order.
+    /// Returns the requested page, in order.
     pub fn finish(mut self) -> Vec<Row> {
         let highest = self.highest.filter(|highest| *highest > 0.0).unwrap_or(1.0);
         let rows = std::iter::from_fn(|| self.sorter.next()).skip(self.offset);

@@ -1,20 +1,23 @@
 //! Search: indexes over documents, the query language, plans, scores, aggregation.
 //!
-//! Owns what `FT.*` needs of an index. Documents come in as data ([`Document`]) and are found again by a
-//! [`Locator`] that only the caller understands. Knows no key, command, socket, clock or thread. A query
-//! ([`Run`]) works in stretches; between two of them the index may change.
+//! Implements the indexes behind `FT.*`. Documents are passed in as data ([`Document`]) and
+//! identified by an opaque [`Locator`]. The crate is independent of keys, commands, sockets, clocks
+//! and threads. A query ([`Run`]) executes in time slices, between which the index may change.
 //!
-//! Answers are those of Redis Stack 7.4.1, but where nobody can want these:
+//! Results match Redis Stack 7.4.1, with these deliberate differences:
 //!
-//! - A line break ends a word. Letters outside ASCII are compared in lower case, too.
-//! - Patterns (`*ion`, `%word%`) fit words, not stems. A phrase with the same word twice wants it twice.
-//! - Signs in tags need no backslash unless they mean something. `3-2` in an expression is one.
-//! - `HIGHLIGHT` marks all words that fit, and `SUMMARIZE` keeps the first word of a text.
-//! - A point is within itself, and a document with an unfit shape is not indexed.
-//! - Each Chinese character is a word. A word of a query is the phrase of its characters.
+//! - A line break separates words. Non-ASCII letters are lowercased too.
+//! - Patterns (`*ion`, `%word%`) match words, not stems. A word repeated in a phrase must occur
+//!   that often.
+//! - Punctuation in tags needs escaping only where it is significant. `3-2` in an expression
+//!   evaluates to 1.
+//! - `HIGHLIGHT` marks all matching words, and `SUMMARIZE` keeps the first word of a text.
+//! - A point is within itself, and a document with an invalid shape is not indexed.
+//! - Each Chinese character is a token. A query word is matched as a phrase of its characters.
 //!
-//! **Invariants:** a query sees each document that existed when it began, once. Memory for an answer is
-//! limited before it is taken, and so is nesting. A document is indexed as a whole or not at all.
+//! **Invariants:** a query sees each document that existed when it began exactly once. Limits on
+//! result memory and nesting depth are checked in advance. A document is indexed completely or not
+//! at all.
 
 mod aggregate;
 mod arguments;

@@ -1,13 +1,13 @@
-//! What Redis's search module has in common in all that it writes into files.
+//! Helpers for the RDB encoding of Redis's search module.
 
 use slotward_types::WriteParts;
 
-/// Writes a text. Each ends with a zero byte.
+/// Writes a NUL-terminated string.
 pub(crate) fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
     out.string(&[text, b"\0"].concat());
 }
 
-/// Parts in memory, for tests.
+/// An in-memory payload for tests.
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::VecDeque;
@@ -68,7 +68,7 @@ pub(crate) mod tests {
     }
 
     impl Parts {
-        /// All parts, texts with `.` for the zero at their ends.
+        /// Formats all parts, showing NUL as `.`.
         pub(crate) fn show(&self) -> String {
             let show = |part: &Part| match part {
                 Part::Number(u64::MAX) => "none".to_owned(),

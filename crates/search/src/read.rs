@@ -1,4 +1,4 @@
-//! One stretch of a query: from a cursor over the index to rows.
+//! Executes one time slice of a query, turning cursor matches into rows.
 
 use roaring::RoaringBitmap;
 
@@ -10,11 +10,11 @@ use crate::plan::{Cursor, Marks, Prepared, Scoring, Step, WINDOW, Window, marked
 use crate::run::{Batch, Column, Threshold};
 use crate::value::Value;
 
-/// What becomes of documents that fit.
+/// The destination of matching documents.
 pub(crate) enum Found<'f> {
-    /// They are those among which the nearest are looked for.
+    /// Collects the pre-filter set of a `KNN`.
     Accepted(&'f mut RoaringBitmap),
-    /// They get rows, until the batch has so many.
+    /// Adds rows until the batch has `until` of them.
     Rows { batch: &'f mut Batch, until: usize },
 }
 
@@ -24,17 +24,17 @@ impl Found<'_> {
     }
 }
 
-/// What is needed to find documents, and to describe them.
+/// The state needed to find matches and build their rows.
 pub(crate) struct Read<'i> {
     pub(crate) index: &'i Index,
     pub(crate) cursor: Cursor<'i>,
     pub(crate) scoring: Option<Scoring>,
     pub(crate) columns: &'i [Column],
-    /// What a `KNN` found, by the documents' numbers.
+    /// The `KNN` results, sorted by document ID.
     pub(crate) nearest: Option<&'i [(u32, f64)]>,
-    /// All other documents are left out.
+    /// If set, restricts the search to these documents.
     pub(crate) only: Option<&'i [u32]>,
-    /// A bit for each partition that is wanted.
+    /// Bitset of the partitions to search.
     pub(crate) partitions: Option<&'i [u64]>,
     pub(crate) prepared: &'i [Prepared],
     pub(crate) payload: Option<&'i [u8]>,
@@ -42,7 +42,7 @@ pub(crate) struct Read<'i> {
 }
 
 impl Read<'_> {
-    /// Reads from this document on. Gives the first that was not looked at, if there may be more.
+    /// Reads from document `next`. Returns the ID to resume at, if there may be more.
     pub(crate) fn from(
         &mut self,
         next: u32,
@@ -112,7 +112,7 @@ impl Read<'_> {
                 && let Threshold::Score(last) = batch.threshold
                 && !window.has_no_scores()
             {
-                // Nearly all are only counted, and that is quicker together.
+                // Nearly all matches are only counted, which is faster in bulk.
                 let above = window.above(marks, last);
                 batch.counted += self.count(std::array::from_fn(|at| marks[at] & !above[at]), base);
                 marks = above;
@@ -137,7 +137,7 @@ impl Read<'_> {
         None
     }
 
-    /// How many of the marked documents are wanted.
+    /// Counts the marked documents in the selected partitions.
     fn count(&self, marks: Marks, base: u32) -> u64 {
         match self.partitions {
             Some(_) => marked(marks, base).filter(|doc| self.is_in_partitions(*doc)).count() as u64,
@@ -145,8 +145,8 @@ impl Read<'_> {
         }
     }
 
-    /// A document whose text has changed takes its vector along to its new number. So the nearest are found under
-    /// either of them, and under one only.
+    /// A text update moves a document's vector to its new ID. `KNN` therefore finds it under
+    /// exactly one of the two IDs, and both must be visible.
     fn sees(&self, doc: u32) -> bool {
         let documents = &self.index.documents;
         documents.sees(self.pin, doc) || self.nearest.is_some() && documents.sees(None, doc)
@@ -160,7 +160,7 @@ impl Read<'_> {
         })
     }
 
-    /// The score of the document at which the cursor stands.
+    /// Scores the cursor's current document.
     fn score(&self, doc: u32) -> f64 {
         match (self.payload, &self.scoring) {
             (Some(payload), _) => self.index.likeness(doc, payload),
@@ -184,7 +184,7 @@ impl Read<'_> {
 
     #[inline]
     fn is_behind(&self, threshold: Threshold, doc: u32, score: f64) -> bool {
-        // A document without a number comes last in both directions.
+        // A document without a value sorts last in both directions.
         let number = || Some(self.first_numbers()?.get(doc));
         match threshold {
             Threshold::None => false,
@@ -197,7 +197,7 @@ impl Read<'_> {
         }
     }
 
-    /// The field from which rows have their first value, if that is a number.
+    /// The field of the first column, if it is numeric.
     #[inline]
     fn first_numbers(&self) -> Option<&NumericField> {
         let Column::Field(field) = self.columns.first()? else { return None };
@@ -211,7 +211,7 @@ impl Read<'_> {
         batch.values.extend(self.columns.iter().map(|column| self.value(column, doc, score)));
     }
 
-    /// Adds rows for documents of a window. Each column is filled in a loop of its own.
+    /// Adds rows for a window's documents, column by column.
     fn add_all(&self, wanted: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
         let mut docs = Vec::with_capacity(WINDOW as usize);
         wanted.for_each(|doc| docs.push(doc));
@@ -235,7 +235,7 @@ impl Read<'_> {
         }
     }
 
-    /// What a document has in a column.
+    /// A document's value in a column.
     fn value(&self, column: &Column, doc: u32, score: f64) -> Value {
         let documents = &self.index.documents;
         match column {
@@ -270,7 +270,7 @@ impl Threshold {
     }
 }
 
-/// The next document that can be in the answer. What is near is also among those that may be.
+/// The next candidate document. `nearest` is already a subset of `only`.
 fn next_among(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
     match (nearest, only) {
         (Some(near), _) => near.get(near.partition_point(|near| near.0 < from)).map(|near| near.0),
@@ -286,7 +286,7 @@ fn distance(near: Option<&[(u32, f64)]>, doc: u32) -> Value {
 }
 
 impl Index {
-    /// How much a document's payload is like this one: less for each bit that differs.
+    /// Payload similarity: 1 / (1 + Hamming distance).
     fn likeness(&self, doc: u32, payload: &[u8]) -> f64 {
         let own = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
         let Some(own) = own.filter(|own| own.len() == payload.len()) else { return 0.0 };
@@ -294,7 +294,7 @@ impl Index {
         1.0 / (1.0 + f64::from(different.sum::<u32>()))
     }
 
-    /// Where a column's values lie, if they are shown as they are kept.
+    /// The column's storage, if its values can be returned without conversion.
     fn as_kept(&self, column: &Column) -> Option<&Columns> {
         let (Column::Field(field) | Column::Written(field)) = *column else { return None };
         let columns = &self.fields[field].columns;
@@ -303,13 +303,13 @@ impl Index {
         (is_text_kept || matches!(columns, Columns::Numeric(_))).then_some(columns)
     }
 
-    /// Whether texts of a field are sorted in lower case.
+    /// Whether the field is lowercased for sorting.
     fn lowers(&self, field: usize) -> bool {
         let definition = &self.definition.fields[field];
         definition.sortable && !definition.unnormalized
     }
 
-    /// A document's value: as it is sorted, or as it was written.
+    /// A document's value, either normalized for sorting or raw.
     fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
         let lower = is_sorted && self.lowers(field);
         let text = match &self.fields[field].columns {
@@ -321,14 +321,14 @@ impl Index {
             Columns::Text(None) | Columns::Geo(_) | Columns::Shape(_) | Columns::Vector(_) => None,
         };
         let Some(text) = text else { return Value::Null };
-        // JSON documents can have several tags. The first stands for all, as in Redis's older dialects.
+        // JSON documents can have several tags. Use the first, as Redis's older dialects do.
         let first = match self.definition.key_type {
             KeyType::Json => values_of(text).next().unwrap_or_default(),
             KeyType::Hash => text,
         };
         let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
         if lower && !first.iter().all(is_lower) {
-            // Capitals have no sharp s, so it is sorted as they spell it.
+            // Case folding: ß sorts as "ss".
             return Value::text(String::from_utf8_lossy(first).to_lowercase().replace('ß', "ss"));
         }
         if first.len() == text.len() { Value::Text(text.clone()) } else { Value::text(first) }

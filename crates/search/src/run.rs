@@ -1,4 +1,4 @@
-//! Runs a query, a stretch of work at a time.
+//! Executes a query in time slices.
 
 use std::sync::Arc;
 
@@ -14,64 +14,65 @@ use crate::read::{Found, Read};
 use crate::value::Value;
 use crate::vector::{Accepted, VectorSearch, Wanted};
 
-/// Rows after which a stretch ends.
+/// A time slice ends after this many rows.
 const BATCH_ROWS: usize = WINDOW as usize;
 
-/// The most nearest vectors that are kept while they are looked for.
+/// Maximum k of a `KNN` search, whose results are held in memory.
 const NEAREST_MAX: usize = 1_000_000;
 
-/// The name under which rows have the terms of the query that fit. No expression can spell it.
+/// Internal column name for the matched terms. Expressions cannot reference it.
 pub(crate) const TERMS: &[u8] = b"matched terms";
 
-/// What a row of the answer has.
+/// The source of a result column.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Column {
-    /// A value that the index has.
+    /// A value stored in the index.
     Field(usize),
-    /// The same, and never in lower case.
+    /// Like `Field`, but never lowercased.
     Written(usize),
-    /// How far a vector is away: from that of the `KNN`, or of the range with this number.
+    /// A vector distance: from the `KNN` if `None`, otherwise from the range query with this index.
     Distance(Option<usize>),
     /// The document's score.
     Score,
-    /// How the score comes about, as lines of a text.
+    /// A multi-line explanation of the score.
     Explanation,
-    /// The terms of the query that the document has.
+    /// The matched query terms.
     Terms,
-    /// Something that only the document has. The caller puts it in.
+    /// A value that the caller must load from the document.
     Load,
 }
 
-/// Documents that fit, with what is known of them.
+/// A batch of matching documents and their column values.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Batch {
-    /// Where each document is, and its score.
+    /// Each document's locator and score.
     pub rows: Vec<(Locator, f64)>,
-    /// The values of all rows, one row after the other.
+    /// The column values in row-major order.
     pub values: Vec<Value>,
-    /// What a document has to reach to get a row.
+    /// The cutoff that a match must meet to get a row.
     pub(crate) threshold: Threshold,
-    /// How many documents fit and did not reach it.
+    /// Number of matches that missed the threshold.
     pub(crate) counted: u64,
 }
 
-/// What the last of the first documents so far has. Who is behind that cannot be among the first of all.
+/// The top-k cutoff, taken from the worst retained row. Documents that rank after it cannot be in
+/// the result.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) enum Threshold {
-    /// All get rows.
+    /// Every match gets a row.
     #[default]
     None,
-    /// A higher score than this.
+    /// The score must be higher than this.
     Score(f64),
-    /// The first value of the row is at least this number.
+    /// The first column must be at least this value.
     AtLeast(f64),
-    /// It is at most this number.
+    /// The first column must be at most this value.
     AtMost(f64),
-    /// Only the count is wanted.
+    /// Matches are only counted.
     Unreachable,
 }
 
-/// A query that is being answered.
+/// A running query.
 #[derive(Debug)]
 pub struct Run {
     query: Arc<Query>,
@@ -79,13 +80,13 @@ pub struct Run {
     scorer: Option<Scorer>,
     stage: Stage,
     preparation: Preparation,
-    /// What a `KNN` found, by the documents' numbers.
+    /// The `KNN` results, sorted by document ID.
     nearest: Option<Vec<(u32, f64)>>,
-    /// All others are left out.
+    /// If set, restricts the search to these documents.
     only: Option<Vec<u32>>,
-    /// A bit for each partition, if only some are wanted.
+    /// If set, a bitset of the partitions to search.
     partitions: Option<Box<[u64]>>,
-    /// What `HAMMING` compares with the payloads of documents.
+    /// The query payload for the `HAMMING` scorer.
     payload: Option<Box<[u8]>>,
     next: u32,
     pin: Option<Pin>,
@@ -94,7 +95,7 @@ pub struct Run {
 #[derive(Debug)]
 enum Stage {
     Prepare,
-    /// Collects the documents among which the nearest are looked for.
+    /// Collects the pre-filter set of a `KNN`.
     Accept(RoaringBitmap),
     Nearest(VectorSearch),
     Read,
@@ -102,7 +103,7 @@ enum Stage {
 }
 
 impl Run {
-    /// Begins to answer a query. Rows will have a value for each of these names.
+    /// Starts a query whose rows have the columns `names`.
     pub fn new(index: &Index, query: Arc<Query>, names: &[&[u8]], scorer: Option<Scorer>) -> Run {
         let root = query.root.as_ref();
         let preparation =
@@ -124,33 +125,35 @@ impl Run {
         }
     }
 
-    /// Looks among these documents only, as `INKEYS` wants it. To be called before the first step.
+    /// Restricts the search to these documents, for `INKEYS`. Call before the first step.
     pub fn only(&mut self, documents: impl IntoIterator<Item = DocNumber>) {
         let mut only: Vec<u32> = documents.into_iter().map(|DocNumber(doc)| doc).collect();
         only.sort_unstable();
         self.only = Some(only);
     }
 
-    /// Leaves out documents whose [locators](Locator) name other partitions than these.
+    /// Restricts the search to documents whose [locators](Locator) are in these partitions.
     pub fn only_partitions(&mut self, partitions: impl IntoIterator<Item = usize>) {
         let mut bits = vec![0; (Locator(u64::MAX).partition() + 1) / 64];
         partitions.into_iter().for_each(|one| bits[one / 64] |= 1 << (one % 64));
         self.partitions = Some(bits.into());
     }
 
-    /// Sets the `PAYLOAD` with which `HAMMING` compares those of documents.
+    /// Sets the query `PAYLOAD` for the `HAMMING` scorer.
     pub fn set_payload(&mut self, payload: &[u8]) {
         self.payload = (self.scorer == Some(Scorer::Hamming)).then(|| payload.into());
     }
 
-    /// Has a column show texts as the documents have them. Of a JSON array the index knows only the elements.
+    /// Makes a column return raw values. JSON arrays must be loaded, since the index stores only
+    /// their elements.
     pub(crate) fn as_written(&mut self, index: &Index, column: usize) {
         let Column::Field(field) = self.columns[column] else { return };
         self.columns[column] =
             if index.fields[field].has_lists { Column::Load } else { Column::Written(field) };
     }
 
-    /// Has a column show all that its JSON path leads to. As in Redis, single `SORTABLE` values stand for themselves.
+    /// Makes a column return all matches of its JSON path. As in Redis, single `SORTABLE` values
+    /// stay scalar.
     pub(crate) fn with_matches(&mut self, index: &Index, column: usize) {
         let (Column::Field(field) | Column::Written(field)) = self.columns[column] else { return };
         if index.definition.key_type == KeyType::Json
@@ -160,33 +163,33 @@ impl Run {
         }
     }
 
-    /// Has rows end with an [explanation](Column::Explanation). Its parts are indented by a space for each level.
+    /// Appends an [explanation](Column::Explanation) column, indented by one space per level.
     pub fn explain_scores(&mut self) {
         self.columns.push(Column::Explanation);
     }
 
-    /// What rows have, in the order of the names.
+    /// The result columns, in the order requested.
     pub fn columns(&self) -> &[Column] {
         &self.columns
     }
 
-    /// Whether a pattern stands for more words than were looked for.
+    /// Whether a pattern reached the expansion limit.
     pub fn is_truncated(&self) -> bool {
         self.preparation.is_truncated()
     }
 
-    /// The share of all documents that the present pass has behind it. It stands still while patterns are expanded or
-    /// vectors compared.
+    /// The fraction of documents that the current pass has visited. Does not advance during pattern
+    /// expansion or vector search.
     pub fn progress(&self) -> f64 {
         self.pin.as_ref().map_or(0.0, |pin| f64::from(self.next) / f64::from(pin.end.max(1)))
     }
 
-    /// Looks for more documents and adds them to the batch. Says whether there may be others.
+    /// Adds more matches to the batch. Returns whether more may follow.
     ///
-    /// A step of the budget is about a document or a word. Between two calls the index may change: the
-    /// answer has the documents that there were at the first one, and each once.
+    /// One budget unit is about one document or term. The index may change between calls: the query
+    /// sees each document that existed at the first call exactly once.
     pub fn step(&mut self, index: &Index, budget: u32, batch: &mut Batch) -> bool {
-        // Without a budget nothing would ever be done.
+        // Guarantee progress.
         let mut budget = budget.max(1);
         let has_more = self.work(index, &mut budget, batch);
         if has_more && self.pin.is_none() {
@@ -258,7 +261,8 @@ impl Run {
         Stage::Nearest(VectorSearch::new(&nearest.vector, wanted, accepted))
     }
 
-    /// Reads documents that fit, until there are enough or the budget ends. Says whether there may be more.
+    /// Reads matches until the sink is full or the budget runs out. Returns whether more may
+    /// follow.
     fn read(&mut self, index: &Index, budget: &mut u32, found: &mut Found<'_>) -> bool {
         let Some(root) = &self.query.root else { return false };
         let (prepared, nearest) = (self.preparation.done(), self.nearest.as_deref());
@@ -282,7 +286,7 @@ impl Run {
     }
 }
 
-/// Where the values for a name come from.
+/// Resolves a property name to its source.
 fn column(index: &Index, query: &Query, preparation: &Preparation, name: &[u8]) -> Column {
     if let Some(nearest) = &query.nearest
         && *nearest.distance_as == *name
@@ -310,7 +314,7 @@ impl Index {
         Some(&self.fields[self.definition.field(name)?].columns)
     }
 
-    /// Whether it knows a field's values as they are shown.
+    /// Whether the index stores the field's values in a returnable form.
     fn has_values(&self, field: usize) -> bool {
         matches!(
             self.fields[field].columns,

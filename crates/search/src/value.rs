@@ -10,46 +10,46 @@ use crate::arguments::parse;
 /// A value of a field or an expression.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Value {
-    /// None.
+    /// No value.
     #[default]
     Null,
     /// A number.
     Number(f64),
-    /// A text.
+    /// A string.
     Text(Arc<[u8]>),
     /// Several values.
     List(Arc<[Value]>),
-    /// All that a JSON path leads to, from dialect 3 on.
+    /// All matches of a JSON path, from dialect 3 on.
     Matches(Arc<Matches>),
 }
 
-/// All that a JSON path leads to. Steps work with the first value, and clients see all.
+/// All matches of a JSON path. The pipeline uses the first; the reply contains all.
 #[derive(Debug, PartialEq)]
 pub struct Matches {
-    /// The first value: none, a number or a text.
+    /// The first match: null, a number or a string.
     pub first: Value,
     /// A JSON array of all values.
     pub json: Box<[u8]>,
 }
 
 impl Value {
-    /// A text.
+    /// Creates a string value.
     pub fn text(text: impl AsRef<[u8]>) -> Value {
         Value::Text(text.as_ref().into())
     }
 
-    /// What steps work with: itself, or the first of several matches.
+    /// The value used by the pipeline: itself, or the first JSON match.
     #[inline]
     pub fn plain(&self) -> &Value {
         if let Value::Matches(matches) = self { &matches.first } else { self }
     }
 
-    /// Whether it is none.
+    /// Whether the value is null.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
-    /// A number, or a text that is one.
+    /// The numeric value, parsing a string if necessary.
     #[inline]
     pub fn number(&self) -> Option<f64> {
         match self.plain() {
@@ -59,7 +59,7 @@ impl Value {
         }
     }
 
-    /// What clients get to see. A list is its first value.
+    /// The value as returned to clients. A list yields its first element.
     pub fn bytes(&self) -> Cow<'_, [u8]> {
         match self {
             Value::Null => Cow::Borrowed(b""),
@@ -70,7 +70,7 @@ impl Value {
         }
     }
 
-    /// What clients get to see `WITHSORTKEYS`: a sign that tells numbers from texts, then the value.
+    /// The `WITHSORTKEYS` form: the value prefixed with `#` for a number or `$` for a string.
     pub fn sort_key(&self) -> Option<Vec<u8>> {
         let sign = match self {
             Value::Null => return None,
@@ -81,7 +81,7 @@ impl Value {
         Some([sign, &*self.bytes()].concat())
     }
 
-    /// Whether a filter lets it pass.
+    /// The value's truthiness.
     pub(crate) fn is_true(&self) -> bool {
         match self {
             Value::Null => false,
@@ -102,7 +102,7 @@ impl Value {
                     a.iter().zip(b.iter()).map(|(a, b)| a.order(b)).find(|order| order.is_ne());
                 first.unwrap_or_else(|| a.len().cmp(&b.len()))
             }
-            // Numbers come before texts, these before lists.
+            // Numbers sort before strings, and strings before lists.
             _ => self.rank().cmp(&other.rank()),
         }
     }
@@ -117,7 +117,7 @@ impl Value {
         }
     }
 
-    /// Bytes behind it, with those that others share.
+    /// Heap usage in bytes, including shared allocations.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::Null | Value::Number(_) => 0,
@@ -145,7 +145,8 @@ impl From<bool> for Value {
     }
 }
 
-/// A number as Redis shows it: whole ones with all digits, others with up to twelve (`%.12g` in C).
+/// Formats a number like Redis: integers in full, others with up to 12 significant digits
+/// (`%.12g`).
 pub(crate) struct Shown(pub(crate) f64);
 
 impl fmt::Display for Shown {
@@ -159,7 +160,7 @@ impl fmt::Display for Shown {
             return write!(f, "{}", number as i64);
         }
         let rounded = format!("{number:.*e}", DIGITS as usize - 1);
-        let (digits, exponent) = rounded.split_once('e').expect("an exponent was asked for");
+        let (digits, exponent) = rounded.split_once('e').expect("formatted with an exponent");
         let exponent: i32 = exponent.parse().expect("an exponent is a number");
         if (-4..DIGITS).contains(&exponent) {
             let fixed = format!("{number:.*}", (DIGITS - 1 - exponent) as usize);
@@ -170,7 +171,7 @@ impl fmt::Display for Shown {
     }
 }
 
-/// Without zeros behind the last digit.
+/// Strips trailing fractional zeros.
 fn trim(digits: &str) -> &str {
     if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
 }

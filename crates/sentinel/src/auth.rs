@@ -21,7 +21,7 @@ use crate::watched::Watched;
 const KEYS_FILE: &str = "sentinel.keys";
 const INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node has applied the shared settings this long after it attached.
+/// Time allowed for a node to apply the shared settings after it attaches.
 const CATCH_UP: Duration = Duration::from_secs(3);
 const NODE_KEYS_MAX: usize = 4;
 
@@ -207,7 +207,7 @@ impl Authenticator {
     }
 }
 
-/// What a sentinel with these settings joins with.
+/// Returns the membership credentials for these settings.
 fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     let lines = &settings.sentinel;
     let of_monitors = || lines.monitors.iter().map(|monitor| &monitor.password);
@@ -217,7 +217,8 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
         [vec![&settings.cluster_secret], of_servers, vec![&lines.password, &settings.requirepass]];
     let passwords =
         choices.into_iter().find(|choice| choice.iter().any(|password| !password.is_empty()));
-    // Sentinels that meet at a monitored master do not know each other's hosts. Redis Sentinel's default is `no`, too.
+    // Sentinels that discover each other through a master do not know each other's hosts. Redis
+    // Sentinel's default is `no`, too.
     let is_default_off =
         !lines.monitors.is_empty() && !config.settings.is_explicit("protected-mode");
     Credentials {

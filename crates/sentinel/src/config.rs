@@ -1,4 +1,4 @@
-//! What a sentinel is started with, checked.
+//! A sentinel's startup configuration and its validation.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,29 +15,29 @@ use slotward_topology::{InvalidTiming, Timing};
 use slotward_types::host_port;
 use slotward_types::{GRPC_PORT_OFFSET, Millis};
 
-/// Where a sentinel is reached: `host:port` or `host:port@grpcport`.
+/// A sentinel's address: `host:port` or `host:port@grpcport`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SentinelAddress {
     /// Name or address of the host; an IPv6 address in brackets.
     pub host: String,
-    /// The port it speaks RESP on.
+    /// The RESP port.
     pub port: u16,
-    /// The port it speaks gRPC on.
+    /// The gRPC port.
     pub grpc_port: u16,
 }
 
 impl SentinelAddress {
-    /// Where it speaks RESP.
+    /// The RESP address.
     pub fn resp(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Where it speaks gRPC.
+    /// The gRPC address.
     pub fn grpc(&self) -> String {
         format!("{}:{}", self.host, self.grpc_port)
     }
 
-    /// Whether the host is this machine, as far as an address that can be bound shows.
+    /// Whether the host is local, tested by binding to it.
     fn is_here(&self) -> bool {
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         let Ok(addresses) = (host, 0).to_socket_addrs() else { return false };
@@ -77,39 +77,39 @@ impl FromStr for SentinelAddress {
     }
 }
 
-/// Where a sentinel speaks TLS.
+/// A sentinel's TLS configuration.
 #[derive(Debug, Clone)]
 pub struct Security {
-    /// The certificates, and who is trusted.
+    /// The certificates and trust roots.
     pub tls: Arc<Tls>,
-    /// The port for clients that speak TLS; 0 is none. If it is also [`SentinelConfig::port`], others
+    /// The TLS client port; 0 disables it. If it equals [`SentinelConfig::port`], plaintext clients
     /// are not served.
     pub port: u16,
-    /// Whether nodes and other sentinels speak TLS with this one, and it with them.
+    /// Whether links to and from nodes and other sentinels use TLS.
     pub links: bool,
 }
 
 /// A master that the sentinels watch.
 #[derive(Debug, Clone)]
 pub struct Monitor {
-    /// Its name, by which clients ask for it.
+    /// The name that clients query.
     pub name: String,
-    /// Where it, or one of its replicas, is first looked for: a host name or address…
+    /// The initial hostname or IP address of the master or one of its replicas.
     pub host: String,
-    /// …and a port.
+    /// The initial port.
     pub port: u16,
-    /// How many sentinels at least form a group.
+    /// Minimum number of sentinels needed to form a group.
     pub quorum: u32,
-    /// Who we are to it; empty is the default user.
+    /// The user to authenticate as; empty means the default user.
     pub user: Vec<u8>,
-    /// The password given to it; empty gives none.
+    /// The password; empty means none.
     pub password: Vec<u8>,
-    /// How it is spoken to, if that is over TLS.
+    /// The TLS configuration, if the master uses TLS.
     pub tls: Option<Arc<Tls>>,
 }
 
 impl Monitor {
-    /// As the settings have it.
+    /// Builds it from the settings.
     pub fn of(told: &slotward_config::Monitor, tls: Option<Arc<Tls>>) -> Monitor {
         Monitor {
             name: told.name.clone(),
@@ -123,69 +123,69 @@ impl Monitor {
     }
 }
 
-/// How a sentinel that lives in a data node comes to its group. Nobody chooses the members of such a
-/// group: every node of the cluster brings one, and a few of them vote.
+/// How an embedded sentinel gets its Raft group. Membership is automatic: every cluster node runs a
+/// sentinel, and a few of them are voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hosted {
-    /// It founds one, alone.
+    /// Bootstraps a single-member group.
     Founds,
-    /// It joins the one of the seeds.
+    /// Joins the seeds' group.
     Joins,
 }
 
-/// What a sentinel is started with.
+/// A sentinel's startup configuration.
 #[derive(Debug, Clone)]
 pub struct SentinelConfig {
-    /// The settings from which the rest was made: clients may change some of them.
+    /// The settings that the other fields derive from. Clients may change some at runtime.
     pub settings: slotward_config::Config,
-    /// The file of the settings, if they came from one.
+    /// The config file, if any.
     pub file: Option<PathBuf>,
-    /// How watched servers are spoken to, if that is over TLS.
+    /// The TLS configuration for monitored servers, if they use TLS.
     pub servers_tls: Option<Arc<Tls>>,
-    /// Sets the least important messages that are logged.
+    /// Sets the log level.
     pub set_log_level: fn(&str),
     /// The addresses to listen on.
     pub bind: Vec<IpAddr>,
-    /// The port to speak RESP on.
+    /// The RESP port.
     pub port: u16,
-    /// The port to speak gRPC on; the RESP port plus 1000 if not told.
+    /// The gRPC port. Defaults to the RESP port plus 1000.
     pub grpc_port: Option<u16>,
-    /// Where the log, the snapshots and the id are kept. Made if it does not exist.
+    /// The directory for the log, the snapshots and the id. Created if missing.
     pub dir: PathBuf,
-    /// All members of the group, this one included; nobody else is taken in, unless there are
+    /// All members of the group, including this one. No others are admitted unless there are
     /// monitors or seeds.
     pub peers: Vec<SentinelAddress>,
     /// Some other sentinels, through which this one finds the rest.
     pub seeds: Vec<SentinelAddress>,
-    /// Whether it lives in a data node. Then it serves no clients itself.
+    /// Set if the sentinel is embedded in a data node. It then serves no clients itself.
     pub hosted: Option<Hosted>,
-    /// The masters that are taken over if they are Slotward nodes. The sentinels that watch the same one find each
-    /// other there.
+    /// The masters to adopt if they are Slotward nodes. Sentinels discover each other through a
+    /// master they share.
     pub monitors: Vec<Monitor>,
-    /// Whether masters are known by the names under which they are watched.
+    /// Whether masters are announced by their configured hostnames.
     pub announce_hostnames: bool,
-    /// Which of the peers this is, if the port alone does not tell; without peers, where others
-    /// reach this one.
+    /// Identifies this sentinel among the peers if the port is ambiguous. Without peers, its
+    /// announced address.
     pub announce: Option<SentinelAddress>,
-    /// Which clients are told another host than the announced ones.
+    /// Per-client overrides of the announced hosts.
     pub announce_to: slotward_config::ClientHosts,
     /// TLS, if anything uses it.
     pub security: Option<Security>,
     /// The keys for member authentication. A sentinel inside a node shares those of the node.
     pub keyring: Arc<Keyring>,
-    /// Most RESP clients at once.
+    /// Maximum number of concurrent RESP clients.
     pub clients_max: usize,
     /// Milliseconds between heartbeats of the group's leader.
     pub raft_heartbeat_ms: u64,
-    /// Least and most milliseconds of silence, beyond the leader's lease, before an election.
+    /// Minimum and maximum election timeout in milliseconds, on top of the leader's lease.
     pub raft_election_ms: (u64, u64),
-    /// The times that nodes and sentinels keep; a leader puts them in force if they are told here
-    /// and differ from those in force.
+    /// Timing settings for nodes and sentinels. As leader, this sentinel proposes them if they
+    /// differ from those in effect.
     pub timing: Option<Timing>,
 }
 
 impl Default for SentinelConfig {
-    /// What a sentinel alone in its group would be started with.
+    /// The configuration of a single-member group.
     fn default() -> Self {
         SentinelConfig {
             settings: slotward_config::Config::for_sentinel(),
@@ -213,25 +213,29 @@ impl Default for SentinelConfig {
     }
 }
 
-/// Settings that cannot be.
+/// A configuration error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum InvalidConfig {
-    #[error("'{0}' is not an address: write host:port or host:port@grpcport")]
+    #[error("'{0}' is not an address: expected host:port or host:port@grpcport")]
     Address(String),
-    #[error("port {0} leaves no room for the gRPC port {GRPC_PORT_OFFSET} above it; set that one")]
+    #[error(
+        "port {0} is too high for the gRPC port offset of {GRPC_PORT_OFFSET}; set the gRPC port explicitly"
+    )]
     NoGrpcPort(u16),
-    #[error("none of the peers has port {0}: the peers are all sentinels, this one included")]
+    #[error("none of the peers has port {0}: the peer list must include this sentinel")]
     NotAmongPeers(u16),
-    #[error("several peers have port {0} and could be this one; say which with announce")]
+    #[error("several peers have port {0} and could be this sentinel; set its announce address")]
     Ambiguous(u16),
     #[error("two peers have the gRPC address {0}")]
     SamePeer(String),
-    #[error("the peers name {0} sentinels; a group has 1, 3, 5 or 7, so that a majority is clear")]
+    #[error("the peer list has {0} sentinels; a group must have 1, 3, 5 or 7")]
     EvenGroup(usize),
     #[error("no address to listen on")]
     NoBind,
-    #[error("the election timeout must grow: {0} ms heartbeat, {1} to {2} ms")]
+    #[error(
+        "expected 0 < heartbeat < minimum < maximum election timeout, got {0} ms heartbeat, {1} to {2} ms"
+    )]
     Election(u64, u64, u64),
     #[error("{0} of '{1}' cannot be run: {2} is missing or not executable")]
     Script(&'static str, String, String),
@@ -240,10 +244,10 @@ pub enum InvalidConfig {
 }
 
 impl SentinelConfig {
-    /// Checks what can be checked without touching anything, and finds which of the peers this is.
+    /// Validates the configuration without side effects, and returns this sentinel's address.
     ///
     /// # Errors
-    /// Says which setting cannot be.
+    /// If a setting is invalid.
     pub fn check(&self) -> Result<SentinelAddress, InvalidConfig> {
         if self.bind.is_empty() {
             return Err(InvalidConfig::NoBind);
@@ -269,7 +273,7 @@ impl SentinelConfig {
         Ok(me)
     }
 
-    /// A program that is found missing when a master fails is found too late.
+    /// Detects a missing script at startup rather than during a failover.
     fn check_scripts(&self) -> Result<(), InvalidConfig> {
         for monitor in &self.settings.settings().sentinel.monitors {
             for (kind, path) in [
@@ -318,13 +322,13 @@ impl SentinelConfig {
         }
     }
 
-    /// Whether the sentinels of the group are not all named here.
+    /// Whether the group admits sentinels that are not in `peers`.
     pub(crate) fn is_open(&self) -> bool {
         !self.monitors.is_empty() || !self.seeds.is_empty() || self.hosted.is_some()
     }
 
-    /// How many sentinels at least form the group: as the settings say, and more than half of those
-    /// that they name.
+    /// Minimum number of sentinels needed to form the group: the configured quorum, and a majority
+    /// of the listed sentinels.
     pub(crate) fn quorum(&self, me: &SentinelAddress) -> usize {
         let told = self.monitors.iter().map(|monitor| monitor.quorum as usize).max().unwrap_or(1);
         let others = self.seeds.iter().filter(|seed| seed.grpc() != me.grpc()).count();
@@ -332,8 +336,7 @@ impl SentinelConfig {
         told.max(seeded).max(self.peers.len() / 2 + 1)
     }
 
-    /// Where others reach this sentinel, if it has not been told: the address it listens on, or the
-    /// one from which it reaches them.
+    /// The default announced host: the bind address, or the source address of outgoing connections.
     fn own_host(&self) -> String {
         let bracketed = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.to_string(),
@@ -347,7 +350,7 @@ impl SentinelConfig {
         }
         let monitors = self.monitors.iter().map(|monitor| (monitor.host.as_str(), monitor.port));
         let seeds = self.seeds.iter().map(|seed| (seed.host.as_str(), seed.port));
-        // The last one is an address for documentation: whatever way leads out of this machine.
+        // The last target is a documentation address, which selects the default route.
         let mut targets = monitors.chain(seeds).chain([("192.0.2.1", 9)]);
         let found = targets.find_map(|(host, port)| {
             let host = host_port::unbracket(host);
@@ -361,7 +364,7 @@ impl SentinelConfig {
         found.map_or_else(|| "127.0.0.1".to_owned(), bracketed)
     }
 
-    /// The rules for links to nodes and other sentinels, if they are secured.
+    /// The TLS configuration for links to nodes and other sentinels, if enabled.
     pub(crate) fn links_tls(&self) -> Option<Arc<Tls>> {
         self.security
             .as_ref()
@@ -369,17 +372,17 @@ impl SentinelConfig {
             .map(|security| security.tls.clone())
     }
 
-    /// How gRPC connections are secured.
+    /// Returns the connector for gRPC connections.
     pub(crate) fn connector(&self) -> Connector {
         Connector { tls: self.links_tls(), keyring: Arc::clone(&self.keyring) }
     }
 
-    /// The port for clients that speak TLS, if there is one.
+    /// The TLS client port, if any.
     pub(crate) fn tls_port(&self) -> Option<u16> {
         self.security.as_ref().map(|security| security.port).filter(|port| *port != 0)
     }
 
-    /// The port to speak gRPC on.
+    /// The gRPC port.
     pub(crate) fn grpc_port(&self, me: &SentinelAddress) -> u16 {
         self.grpc_port.unwrap_or(me.grpc_port)
     }
@@ -391,8 +394,8 @@ pub(crate) fn is_executable(path: &str) -> bool {
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// The times of the settings. `down-after-milliseconds` of a `sentinel.conf` counts before them, and
-/// shortens the lease where that would outlast it.
+/// Builds the timing from the settings. `down-after-milliseconds` in a `sentinel.conf` takes
+/// precedence, and caps the lease.
 pub fn timing(settings: &Settings, down_after_ms: Option<u64>) -> Timing {
     let down_after = down_after_ms.unwrap_or(settings.down_after_ms);
     let longest = down_after * 100 / (100 + settings.drift_margin_percent);
@@ -419,7 +422,7 @@ mod tests {
             ("IPv6", "[::1]:7", Some(("[::1]", 7, 1_007))),
             ("no port", "10.0.0.1", None),
             ("no host", ":7", None),
-            ("no room for the gRPC port", "h:65000", None),
+            ("too high for the gRPC port", "h:65000", None),
             ("two words", "a b:7", None),
         ] {
             let address = text.parse::<SentinelAddress>().ok();

@@ -1,4 +1,4 @@
-//! Small files that survive a crash: written beside their place, made durable, renamed into it.
+//! Small crash-safe files: written to a temporary file, fsynced, then renamed.
 //!
 //! ```text
 //! sealed file  magic[4] version:u32 crc32c:u32 body     the checksum is over the body
@@ -13,13 +13,13 @@ use crc::{CRC_32_ISCSI, Crc, Table};
 const CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 const VERSION: u32 = 1;
 
-/// Replaces the file `name` in `dir` by one that holds `bytes`. When this returns, a crash at any
-/// moment leaves the old content or the new one, never a mixture.
+/// Atomically and durably replaces the file `name` in `dir` with `bytes`. A crash leaves the old or
+/// the new content, never a mix.
 pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     slotward_system::replace_private(&dir.join(name), bytes)
 }
 
-/// The same for what may be lost with the machine, though not with the process.
+/// Like [`replace`], without fsync: survives a process crash, but not a power loss.
 pub(crate) fn replace_unsynced(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     fs::write(&temporary, bytes)?;
@@ -35,7 +35,7 @@ pub(crate) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// The content of a file of this kind.
+/// Prefixes `body` with the magic, version and checksum.
 pub(crate) fn seal(magic: [u8; 4], body: &[u8]) -> Vec<u8> {
     let mut bytes = magic.to_vec();
     bytes.extend_from_slice(&VERSION.to_le_bytes());
@@ -44,7 +44,7 @@ pub(crate) fn seal(magic: [u8; 4], body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What was sealed, if the file is intact and of this kind.
+/// Returns the body if the magic, version and checksum match.
 pub(crate) fn unseal(magic: [u8; 4], bytes: &[u8]) -> io::Result<&[u8]> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "damaged, or of another version");
     let (head, body) = bytes.split_at_checked(12).ok_or_else(damaged)?;

@@ -19,7 +19,7 @@ pub struct Embedded {
 }
 
 impl Embedded {
-    /// Starts it. `on_voters` is called as for [`Sentinel::watch_voters`].
+    /// Starts the sentinel. `on_voters` is called as for [`Sentinel::watch_voters`].
     ///
     /// # Errors
     /// When the first start fails.
@@ -64,7 +64,7 @@ impl Embedded {
         move |address| lock(&running).iter().for_each(|sentinel| sentinel.introducer()(address))
     }
 
-    /// Stops it in order.
+    /// Shuts the sentinel down gracefully.
     pub fn stop(self) {
         drop(self.stop);
         // A panic has been reported by the thread itself.

@@ -1,18 +1,18 @@
-//! A sentinel: one member of the Raft group that keeps the topology, watches the nodes and answers
-//! clients of Redis's sentinels.
+//! A sentinel: a member of the Raft group that stores the topology, monitors the nodes and serves
+//! Redis Sentinel clients.
 //!
 //! Owns openraft and its storage (`raft`), how sentinels find each other (`discovery`), the shell around [`slotward_failover::SentinelMachine`]
 //! (`control`), the shell around [`slotward_redis_sentinel::Monitor`] for groups that are no Slotward nodes
 //! (`watched`), and the RESP side on port 26379 (`resp`). Leaves every decision about who is down
 //! and who becomes master to `failover`, and the wire formats between processes to `proto`.
 //!
-//! Three threads with a runtime each, so that nothing that waits delays a heartbeat: `sentinel-raft`
-//! (openraft), `sentinel-ctl` (nodes' streams and the state machine), `sentinel-resp`; and two that
-//! wait for the disk: `sentinel-log` and `sentinel-disk`.
+//! Three threads have a runtime each, so that blocking never delays a heartbeat: `sentinel-raft`
+//! (openraft), `sentinel-ctl` (node streams and the state machine) and `sentinel-resp`. Two more do
+//! disk I/O: `sentinel-log` and `sentinel-disk`.
 //!
-//! **Invariants:** what was acknowledged to another member is on disk; a revocation is on disk
-//! before it is voted; a group is decided once, by more than half of its sentinels, and a sentinel
-//! belongs to one group for ever.
+//! **Invariants:** anything acknowledged to another member is durable; a revocation is durable
+//! before the vote is sent; a group is formed once, by a majority of its sentinels, and a sentinel
+//! never changes groups.
 
 mod auth;
 mod config;
@@ -39,6 +39,6 @@ pub use embedded::Embedded;
 pub use process::{Sentinel, SentinelError, run};
 pub use raft::{GroupError, WalError};
 
-/// A log filter that shows what operators want to know: the Raft library and the gRPC stack say the
-/// same thing again with every try, what matters of it this crate says itself.
+/// The log filter for operators. It quiets the Raft library and the gRPC stack, which log every
+/// retry; this crate logs the relevant errors itself.
 pub const LOG_FILTER: &str = "info,openraft=off,tonic=warn,h2=warn,hyper=warn,tower=warn";

@@ -11,7 +11,7 @@ use crate::config::Monitor;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects, resolving the name anew.
+/// Connects, resolving the hostname each time.
 pub(crate) async fn connect(
     host: &str,
     port: u16,
@@ -20,7 +20,7 @@ pub(crate) async fn connect(
     RespClient::connect(tls, (host, port), CONNECT_TIMEOUT, REPLY_TIMEOUT).await
 }
 
-/// Connects to a server of this monitor, and logs in.
+/// Connects to one of this monitor's servers and authenticates.
 pub(crate) async fn open(host: &str, port: u16, monitor: &Monitor) -> io::Result<RespClient<Wire>> {
     let mut link = connect(host, port, monitor.tls.as_deref()).await?;
     match link.log_in(&monitor.user, &monitor.password).await? {

@@ -1,4 +1,4 @@
-//! Starting and stopping: listeners first, so that what is in the way is said at once.
+//! Startup and shutdown. Listeners are bound first, so that port conflicts fail fast.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -36,14 +36,14 @@ const LOCK_FILE: &str = "lock";
 const GRPC_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Entries of the Raft log between two snapshots.
 const SNAPSHOT_EVERY: u64 = 2000;
-/// Descriptors for files and for other sentinels…
+/// File descriptors reserved for files and other sentinels.
 const DESCRIPTORS_OF_OUR_OWN: u64 = 128;
-/// …and for nodes, each of which keeps a connection to every sentinel.
+/// File descriptors reserved for nodes, each of which connects to every sentinel.
 const DESCRIPTORS_OF_NODES: u64 = 1024;
-/// How long a stop may take before it is made short.
+/// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a sentinel cannot start.
+/// A startup or fatal runtime error.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum SentinelError {
@@ -51,9 +51,9 @@ pub enum SentinelError {
     Config(#[from] InvalidConfig),
     #[error("cannot listen on {address} ({setting}): {source}{}", hint(.source))]
     Listen { address: SocketAddr, setting: &'static str, source: io::Error },
-    #[error("cannot use the folder {path}: {source}")]
+    #[error("cannot use the directory {path}: {source}")]
     Dir { path: PathBuf, source: io::Error },
-    #[error("the folder {0} is in use by another sentinel")]
+    #[error("the directory {0} is in use by another sentinel")]
     Locked(PathBuf),
     #[error("{0} does not hold a sentinel's id of 40 hexadecimal digits")]
     Id(PathBuf),
@@ -61,11 +61,11 @@ pub enum SentinelError {
     Group(#[from] GroupError),
     #[error(transparent)]
     Revocations(#[from] RevocationsError),
-    #[error("the users of the settings: {0}")]
+    #[error("invalid user configuration: {0}")]
     Users(String),
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// It ran and cannot go on.
+    /// A fatal error after startup.
     #[error("{0}")]
     Failed(String),
 }
@@ -87,27 +87,27 @@ pub struct Sentinel {
     raft: Executor,
     control: Executor,
     resp: Executor,
-    /// Metrics and health, if there is a port for them.
+    /// The HTTP thread, if `http-port` is set.
     http: Option<Executor>,
-    /// Held for as long as the folder is ours.
+    /// The lock on the data directory.
     _lock: File,
 }
 
-/// Runs a sentinel until `SIGTERM`, `SIGINT` or the command `SHUTDOWN`; then leaves in order: hands
-/// leadership over, stops. `ready` is called when it serves.
+/// Runs a sentinel until `SIGTERM`, `SIGINT` or `SHUTDOWN`, then transfers leadership and stops.
+/// Calls `ready` once it is serving.
 ///
 /// # Errors
-/// When it cannot start, or cannot go on: says what is in the way.
+/// If startup fails or a fatal error occurs.
 pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelError> {
     let sentinel = Sentinel::start(config)?;
     ready();
     let signals = Builder::new_current_thread().enable_all().build();
     let result = signals.map_err(SentinelError::Thread)?.block_on(async {
         tokio::select! {
-            () = signalled() => tracing::info!("asked to stop"),
-            () = sentinel.stop_wished() => tracing::info!("asked to stop by a client"),
-            // Out of the way at once: the others can do without a member whose disk has failed,
-            // and not with one that only pretends.
+            () = signalled() => tracing::info!("shutdown requested by signal"),
+            () = sentinel.stop_wished() => tracing::info!("shutdown requested by a client"),
+            // Fail-stop: the group tolerates a missing member, but not one that runs on without
+            // durability.
             why = sentinel.failure.reported() => return Err(SentinelError::Failed(why)),
         }
         Ok(())
@@ -126,21 +126,21 @@ async fn signalled() {
                 _ = int.recv() => {}
             }
         }
-        // Then the signals keep what they do by default: end the process.
+        // Without handlers, the signals terminate the process by default.
         _ => std::future::pending().await,
     }
 }
 
 impl Sentinel {
-    /// Starts one; returns when it serves.
+    /// Starts a sentinel and returns once it is serving.
     ///
     /// # Errors
-    /// When it cannot start: says what is in the way.
+    /// If startup fails.
     pub fn start(config: SentinelConfig) -> Result<Sentinel, SentinelError> {
         Sentinel::start_with(config, SNAPSHOT_EVERY)
     }
 
-    /// Starts one that puts a snapshot in the place of the log more or less often.
+    /// Starts a sentinel with a custom snapshot interval.
     pub(crate) fn start_with(
         config: SentinelConfig,
         snapshot_every: u64,
@@ -151,7 +151,7 @@ impl Sentinel {
             open_ports(&config, &address)?;
         let (lock, id, me) = open_dir(&config, &address)?;
         name_log(&config, &me);
-        tracing::info!(id = %me.id, resp = %me.resp, grpc = %me.grpc, "starts as a sentinel");
+        tracing::info!(id = %me.id, resp = %me.resp, grpc = %me.grpc, "starting as a sentinel");
         let raft = Executor::start("sentinel-raft")?;
         let control = Executor::start("sentinel-ctl")?;
         let resp = Executor::start("sentinel-resp")?;
@@ -206,15 +206,15 @@ impl Sentinel {
         Ok(Sentinel { server, group, peers, failure, raft, control, resp, http, _lock: lock })
     }
 
-    /// Returns when a client has given the command `SHUTDOWN`.
+    /// Resolves when a client sends `SHUTDOWN`.
     pub async fn stop_wished(&self) {
         let mut stop = self.server.stop.subscribe();
-        // The sender is in `self`: it is not gone.
+        // Cannot fail: `self` owns the sender.
         let _ = stop.wait_for(|wished| *wished).await;
     }
 
-    /// Tells the name of this sentinel's group and where those who vote in it are reached
-    /// (`host:port@grpcport`): now and with every change.
+    /// Calls `on_change` with the group's name and the voters' addresses (`host:port@grpcport`),
+    /// now and on every change.
     pub fn watch_voters(&self, told: impl Fn(&str, &[String]) + Send + 'static) {
         let group = self.group.clone();
         self.control.handle.spawn(async move {
@@ -236,13 +236,13 @@ impl Sentinel {
         });
     }
 
-    /// Takes the gRPC addresses (`host:port`) at which others of its group may be.
+    /// Returns a callback that adds a possible gRPC address (`host:port`) of another member.
     pub fn introducer(&self) -> impl Fn(&str) + Send + use<> {
         let group = self.group.clone();
         move |grpc| group.introduce(grpc)
     }
 
-    /// Leaves in order: no more clients, leadership handed over, the log closed.
+    /// Shuts down gracefully: disconnects clients, transfers leadership and closes the log.
     pub fn stop(self) {
         drop(self.http);
         drop(self.resp);
@@ -253,7 +253,7 @@ impl Sentinel {
                 group.shutdown().await;
             };
             if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
-                tracing::warn!("the Raft group did not let go in time");
+                tracing::warn!("Raft shutdown timed out");
             }
         });
         drop(self.control);
@@ -261,7 +261,7 @@ impl Sentinel {
         tracing::info!("stopped");
     }
 
-    /// Whether its disk has failed, so that it takes no part any more.
+    /// Whether a disk failure has stopped this sentinel from participating.
     pub(crate) fn has_failed(&self) -> bool {
         self.failure.is_reported()
     }
@@ -291,15 +291,15 @@ fn open_ports(
     Ok([resp_listener, tls_listener, http_listener, grpc_listener])
 }
 
-/// Lines of the log say which sentinel writes them. One inside a node leaves that to the node.
+/// Adds this sentinel's address to the log context. An embedded sentinel uses the node's.
 fn name_log(config: &SentinelConfig, me: &Member) {
     if config.hosted.is_none() {
         set_log_context(LogContext { node: Some(me.resp.clone()), ..LogContext::default() });
     }
 }
 
-/// Has the system permit as many clients as the settings want, or serves fewer. A sentinel inside a node leaves that to the
-/// node.
+/// Raises the open file limit to fit `maxclients`, or lowers `maxclients`. An embedded sentinel
+/// leaves this to the node.
 fn within_limits(mut config: SentinelConfig) -> SentinelConfig {
     if config.hosted.is_some() {
         return config;
@@ -307,7 +307,7 @@ fn within_limits(mut config: SentinelConfig) -> SentinelConfig {
     let wanted = config.clients_max as u64 + DESCRIPTORS_OF_OUR_OWN + DESCRIPTORS_OF_NODES;
     let permitted = raise_open_files(wanted);
     if permitted < wanted {
-        // Nodes have the other half.
+        // The other half is reserved for nodes.
         let most = (permitted.saturating_sub(DESCRIPTORS_OF_OUR_OWN) / 2).max(permitted / 4).max(1);
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         if most < config.clients_max {
@@ -322,7 +322,7 @@ fn within_limits(mut config: SentinelConfig) -> SentinelConfig {
     config
 }
 
-/// Watches the groups that are none of Slotward's.
+/// Starts monitoring the groups that Raft does not manage.
 fn start_watching(
     config: &SentinelConfig,
     id: NodeId,
@@ -375,7 +375,7 @@ fn raft_dir(dir: &Path) -> PathBuf {
     dir.join("raft")
 }
 
-/// Makes the folder if it is not there, takes it for this process, reads or makes the id.
+/// Creates and locks the data directory, then reads or generates the id.
 fn open_dir(
     config: &SentinelConfig,
     address: &SentinelAddress,
@@ -400,7 +400,7 @@ fn open_dir(
             .and_then(|text| text.trim().parse().ok())
             .ok_or_else(|| SentinelError::Id(dir.join(ID_FILE)))?,
         None => {
-            // Who takes the place of a sentinel of Redis is the same to the others.
+            // When replacing a Redis Sentinel, keep its id so that peers recognize us.
             let id = match config.settings.settings().sentinel.id {
                 Some(id) => id,
                 None => random_id().map_err(unusable)?,
@@ -417,7 +417,7 @@ fn random_id() -> io::Result<NodeId> {
     slotward_system::random_bytes().map(NodeId::from_bytes)
 }
 
-/// Listens on every address. A port that a stopped sentinel left a moment ago is taken over.
+/// Listens on every bind address, with `SO_REUSEADDR` for quick restarts.
 fn listen(
     config: &SentinelConfig,
     port: u16,
@@ -440,18 +440,18 @@ fn listen_on(address: SocketAddr, keepalive: u32) -> io::Result<std::net::TcpLis
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
-        // An IPv4 address is listened on by itself.
+        // IPv4 addresses get their own listeners.
         socket.set_only_v6(true)?;
     }
     socket.bind(&address.into())?;
-    // What is accepted has it from here: a peer that is gone without a word keeps no descriptor for ever.
+    // Accepted sockets inherit keepalive, so dead peers do not leak descriptors.
     set_keepalive(&SockRef::from(&socket), keepalive)?;
     socket.listen(511)?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
 }
 
-/// Serves metrics and health on a thread of their own, if there is a port for them.
+/// Starts the HTTP thread, if there is an HTTP port.
 fn serve_http(
     listeners: Vec<std::net::TcpListener>,
     server: &Arc<Server>,
@@ -506,14 +506,14 @@ async fn serve_grpc(
         let incoming = Arc::clone(&guard).incoming(listener);
         serving.spawn(async move {
             if let Err(error) = server.serve_with_incoming(incoming).await {
-                tracing::error!("no longer serves nodes and sentinels: {error}");
+                tracing::error!("the gRPC server stopped: {error}");
             }
         });
     }
     serving.join_all().await;
 }
 
-/// A thread with a runtime of its own. Dropped, it ends, and everything that runs there with it.
+/// A thread with its own runtime. Dropping it stops the thread and cancels its tasks.
 struct Executor {
     handle: Handle,
     stop: Option<oneshot::Sender<()>>,
@@ -527,7 +527,7 @@ impl Executor {
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
-            // Ends when told to, and when whoever would tell is gone.
+            // Resolves on the stop signal, or when the sender is dropped.
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         });
@@ -592,7 +592,7 @@ mod tests {
             .collect()
     }
 
-    /// Proposes at whoever leads, until it is applied.
+    /// Proposes to the leader until the entry is applied.
     fn apply(sentinels: &[Sentinel], entry: &Entry) {
         loop {
             for sentinel in sentinels {
@@ -644,7 +644,7 @@ mod tests {
         let version = version.topology.version;
         drop(sentinels.pop());
         std::fs::remove_dir_all(dir.path().join("2")).unwrap();
-        // A new disk: what it lacks from the start is purged from the others' logs.
+        // Start with an empty disk. The others have purged the beginning of the log.
         sentinels.push(start(2));
         wait_for_version(&sentinels[2], version);
         drop(sentinels);

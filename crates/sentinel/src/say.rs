@@ -1,22 +1,20 @@
-//! Saying the same thing over and over, but not in every line of the log; and saying, once, that
-//! this sentinel cannot go on.
+//! Rate-limited logging and fatal error reporting.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// Where a part that cannot go on says why, so that the process ends. Clones report to the same
-/// place.
+/// Receives a component's fatal error, which stops the sentinel. Shared by clones.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure(watch::Sender<Option<String>>);
 
 impl Failure {
-    /// Nothing has failed.
+    /// Creates one with no error reported.
     pub(crate) fn new() -> Self {
         Failure(watch::Sender::new(None))
     }
 
-    /// Something has failed for good. The first reason counts.
+    /// Reports a fatal error. The first one is kept.
     pub(crate) fn report(&self, why: String) {
         tracing::error!("{why}");
         self.0.send_if_modified(|first| {
@@ -31,7 +29,7 @@ impl Failure {
         self.0.borrow().is_some()
     }
 
-    /// Waits for the first reason.
+    /// Waits for the first error.
     pub(crate) async fn reported(&self) -> String {
         let mut reports = self.0.subscribe();
         let why = match reports.wait_for(Option::is_some).await {
@@ -42,7 +40,7 @@ impl Failure {
     }
 }
 
-/// Lets a message through at once and then at most once per interval.
+/// Logs a message immediately, then at most once per interval.
 #[derive(Debug)]
 pub(crate) struct Limited {
     interval: Duration,
@@ -50,19 +48,19 @@ pub(crate) struct Limited {
 }
 
 impl Limited {
-    /// A message of which one per `interval` is enough.
+    /// Allows one message per `interval`.
     pub(crate) fn new(interval: Duration) -> Self {
         Limited { interval, last: None }
     }
 
-    /// Logs the message, if it is time for it.
+    /// Logs at info level, unless rate-limited.
     pub(crate) fn info(&mut self, message: impl FnOnce() -> String) {
         if self.due() {
             tracing::info!("{}", message());
         }
     }
 
-    /// Logs the warning, if it is time for it.
+    /// Logs a warning, unless rate-limited.
     pub(crate) fn warn(&mut self, message: impl FnOnce() -> String) {
         if self.due() {
             tracing::warn!("{}", message());

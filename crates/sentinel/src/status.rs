@@ -1,14 +1,14 @@
-//! Everything that a sentinel knows, as one JSON document, for `slotward cluster status` and for operators' own tools:
-//! `SENTINEL SLOTWARD-STATUS` here, `SLOTWARD STATUS` at a node, which asks its sentinels.
+//! A sentinel's full state as JSON, for `slotward cluster status` and operators' tools. Served by
+//! `SENTINEL SLOTWARD-STATUS`, and by `SLOTWARD STATUS` on a node, which queries its sentinels.
 //!
 //! ```text
 //! {
-//!   "group": "6f…" or null,     the group's name, for life; null before it has one
+//!   "group": "6f…" or null,     the group's permanent name; null before it has one
 //!   "version": 41,              version of the topology (index of its last log entry)
 //!   "epoch": 3,                 highest epoch in use
 //!   "slots_assigned": 16384,
-//!   "quorum": bool,             it hears a leader and a majority of the voters
-//!   "features": ["open-slots"], what all sentinels support
+//!   "quorum": bool,             a leader and a majority of the voters are reachable
+//!   "features": ["open-slots"], supported by all sentinels
 //!   "authentication": "enforced" | "pending" | "protected-mode" | "open",   of its gRPC port
 //!   "term": 5,                  Raft term
 //!   "leader": "127.0.0.1:26379" or null,
@@ -20,25 +20,25 @@
 //!   "shards": [ {
 //!     "id", "name", "epoch", "served": bool,
 //!     "state": "ok" | "failing over" | "down" | "waiting",
-//!                               waiting: the master is heard and does not accept writes
+//!                               waiting: the master is reachable but does not accept writes
 //!     "slots": [[first, last], ...], "slots_count",
 //!     "importing": [slot, ...],  slots that arrive key by key
 //!     "master": node id, "promotable_version",
 //!     "takeovers": [ {"epoch", "from": node id, "to": node id,
 //!                     "taken", "end",   what the old master executed between these offsets is lost
 //!                     "lost_bytes",     their difference
-//!                     "exact": bool} ]  false: at least so much. The last changes of master, oldest
+//!                     "exact": bool} ]  false: a lower bound. The last changes of master, oldest
 //!                                       first
 //!     "members": [ NODE plus {"role": "master" | "replica", "promotable": bool} ]   master first
 //!   } ],
-//!   "moves": [ {"slots", "from", "to"} ]    slots that go whole, names of shards
+//!   "moves": [ {"slots", "from", "to"} ]    running slot moves, with shard names
 //!   "unassigned": [ NODE ]      registered nodes in no shard
 //! }
 //! NODE = {"id", "address", "tls_port",
 //!   "met": bool,                in the cluster, if it is a node of one
 //!   "incarnation", "zone", "priority",
 //!   "state": "online" | "suspected" | "failed", "connected": bool, "silence_ms",
-//!   "doing": "unassigned" | "master" | "replica" | "halted" or null if never heard,
+//!   "doing": "unassigned" | "master" | "replica" | "halted" or null if never seen,
 //!   "epoch", "history_epoch", "offset",
 //!   "lag":                      bytes behind the master; null if either is unknown
 //!   "link": "none" | "down" | "syncing" | "up" | "gone" or null,
@@ -46,8 +46,8 @@
 //!   "lease_ms_left",            of a lease that began with its last heartbeat; 0 if not serving
 //!   "topology",                 the version it has
 //!   "ahead": bool,              it knows a newer topology than the sentinels, and ignores theirs
-//!   "features",                 what its version supports
-//!   "rollback_files"            how many it keeps
+//!   "features",                 supported by its version
+//!   "rollback_files"            number of retained files
 //! }
 //! ```
 
@@ -59,7 +59,7 @@ use slotward_types::NodeId;
 use crate::control::SentinelView;
 use crate::raft::Member;
 
-/// The document of the sentinel `me`.
+/// Renders the status as seen by the sentinel `me`.
 pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let topology = &view.topology;
@@ -169,7 +169,7 @@ fn takeover(takeover: &Takeover) -> Value {
     })
 }
 
-/// How the shard is, in a word.
+/// Returns the shard's `state` value.
 pub(crate) fn shard_state(view: &SentinelView, shard: &Shard) -> &'static str {
     match view.nodes.get(&shard.master.node) {
         Some(status) if status.failing_over => "failing over",

@@ -1,9 +1,9 @@
-//! What the tests of this crate share.
+//! Test helpers.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A folder of its own that goes with its owner.
+/// A temporary directory, removed on drop.
 pub(crate) struct TempDir(PathBuf);
 
 impl TempDir {
@@ -12,7 +12,7 @@ impl TempDir {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path =
             std::env::temp_dir().join(format!("slotward-sentinel-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a temporary folder");
+        std::fs::create_dir_all(&path).expect("a temporary directory");
         TempDir(path)
     }
 

@@ -1,7 +1,7 @@
-//! Three sentinels in this process, over loopback: forming the group, losing members and disks,
-//! and a failover of nodes that are played here.
+//! Three in-process sentinels over loopback: group formation, loss of members and disks, and
+//! failover of mock nodes.
 //!
-//! Real time, since openraft and the kernel keep it; nothing is asserted about how long it takes.
+//! Uses real time, as openraft and the kernel do. Durations are not asserted.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -30,7 +30,7 @@ use tonic::Streaming;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Repeats until there is an answer.
+/// Polls until the closure returns a value.
 fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -80,7 +80,7 @@ impl Group {
             port: self.peers[index].port,
             dir: self.dir(index),
             peers: self.peers.clone(),
-            // Slow machines that test run many things at once.
+            // Allow for slow, loaded test machines.
             raft_heartbeat_ms: 100,
             raft_election_ms: (300, 600),
             timing: Some(timing()),
@@ -93,7 +93,7 @@ impl Group {
         self.running.insert(index, sentinel);
     }
 
-    /// Ends its threads where they are.
+    /// Stops a sentinel's threads abruptly.
     fn kill(&mut self, index: usize) {
         drop(self.running.remove(&index).expect("it runs"));
     }
@@ -104,7 +104,7 @@ impl Group {
         serde_json::from_slice(reply.as_bytes()?).ok()
     }
 
-    /// The leader that all who run agree on.
+    /// The leader on which all running sentinels agree.
     fn leader(&self) -> usize {
         wait_for("one leader", || {
             let leaders: Option<Vec<String>> = self
@@ -200,7 +200,7 @@ impl Client {
     }
 }
 
-/// Not the default, so that it can be seen to be put in force.
+/// Differs from the default, so that the test can see it take effect.
 fn timing() -> Timing {
     Timing { down_after: Millis(5000), ..Timing::default() }
 }
@@ -259,7 +259,7 @@ fn two_of_three_form_the_group_and_the_third_joins_it() {
     group.start(1);
     group.wait_for_nodes(1, 1);
     assert_eq!(name(&group, 1), formed);
-    // One alone, with the majority of a list to wait for, forms nothing.
+    // A single sentinel cannot form the group without a majority of its peer list.
     let mut alone = Group::new();
     alone.start(1);
     wait_for("it to answer", || name(&alone, 1).filter(Json::is_null));
@@ -300,7 +300,7 @@ fn what_is_in_the_way_is_said() {
     drop(taken);
     let config = SentinelConfig { dir: "/proc/nowhere".into(), ..group.config(0) };
     let error = Sentinel::start(config).err().expect("no such folder").to_string();
-    assert!(error.starts_with("cannot use the folder /proc/nowhere: "), "{error}");
+    assert!(error.starts_with("cannot use the directory /proc/nowhere: "), "{error}");
     let first = Sentinel::start(group.config(0)).unwrap();
     let config = SentinelConfig { dir: group.dir(0), ..group.config(1) };
     assert!(matches!(Sentinel::start(config), Err(SentinelError::Locked(_))));
@@ -311,7 +311,7 @@ fn what_is_in_the_way_is_said() {
 fn damage_stops_the_start(group: &Group, dir: &Path) {
     std::fs::write(dir.join("revocations"), b"SWRV nonsense").unwrap();
     let error = Sentinel::start(group.config(0)).err().expect("a damaged file").to_string();
-    assert!(error.starts_with("the file of revoked epochs"), "{error}");
+    assert!(error.starts_with("cannot read the revocations file"), "{error}");
 }
 
 #[test]
@@ -330,15 +330,15 @@ fn malformed_frames_are_answered_and_cut_off() {
     }
 }
 
-/// One stream of a node that is played here, to one sentinel.
+/// A mock node's stream to one sentinel.
 struct Stream {
     up: mpsc::Sender<NodeMessage>,
     down: Streaming<SentinelMessage>,
-    /// What was told on it last.
+    /// The last topology received.
     topology: Arc<Topology>,
 }
 
-/// A node that is played here: its streams to all sentinels, and its client port.
+/// A mock node: its streams to all sentinels, and its client port.
 struct Node {
     member: Member,
     streams: Vec<Stream>,
@@ -387,14 +387,14 @@ impl Node {
         (&FromNode::Says(ToSentinel::Heartbeat(heartbeat))).into()
     }
 
-    /// Beats once to every sentinel.
+    /// Sends one heartbeat to every sentinel.
     async fn beat(&self, seq: u64, topology: &Topology) {
         for stream in &self.streams {
             let _ = stream.up.send(self.heartbeat(seq, topology)).await;
         }
     }
 
-    /// Whatever has arrived.
+    /// Drains the received messages.
     async fn heard(&mut self) -> Vec<(usize, ToNode)> {
         let mut heard = Vec::new();
         for (index, stream) in self.streams.iter_mut().enumerate() {
@@ -466,8 +466,8 @@ fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
                 }
             }
         });
-        // Everybody has acknowledged it a few times: now it dies, and its port closes with it. That
-        // is seen without waiting for silence.
+        // After several acknowledged heartbeats, the master dies and its port closes. This is
+        // detected without a timeout.
         if acknowledged > 30 {
             drop(master.take());
         }

@@ -1,4 +1,4 @@
-//! A data node alone, for trying the server crate without the rest of the command line.
+//! A standalone data node, for running the server crate without the CLI.
 //!
 //! `cargo run -p slotward-server --example node -- --port 7001 --dir /tmp/node`
 

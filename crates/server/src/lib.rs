@@ -1,6 +1,7 @@
-//! The data node: listeners, workers, timers and the commands about the node itself.
+//! The data node: listeners, workers, timers and node-level commands.
 //!
-//! Owns every socket, thread and clock of a node and nothing that the pure crates can decide.
+//! Owns all of a node's sockets, threads and clocks. Logic that needs no I/O belongs in the pure
+//! crates.
 //!
 //! **Invariant:** a command executes on the thread that read it, under the locks of its slots,
 //! inside the worker barrier; its effects enter the replication log under the same locks.
@@ -27,5 +28,5 @@ pub use run::{replay_aof, run};
 pub use search::stored::index_commands;
 use slotward_types::REDIS_VERSION;
 
-/// Our own version.
+/// The Slotward version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,4 @@
-//! The life of a data node, from its settings to its end.
+//! A data node's lifecycle, from startup to shutdown.
 
 use std::fs;
 use std::path::Path;
@@ -26,17 +26,17 @@ use crate::{
     platform::memory, replication, services::acl, timers,
 };
 
-/// So long connections wait to be accepted, instead of getting `LOADING`.
+/// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_UNSEEN: Duration = Duration::from_millis(50);
 
-/// How often it is looked whether `DEBUG PAUSE-CRON` still holds.
+/// The polling interval while `DEBUG PAUSE-CRON` is active.
 const PAUSED_LOOK: Duration = Duration::from_millis(10);
 
-/// Runs a data node until a signal or `SHUTDOWN` ends it. `config_file` is where the settings came
-/// from, empty if from nowhere; `ready` is called when clients are served.
+/// Runs a data node until a signal or `SHUTDOWN` stops it. `config_file` is empty if there is none.
+/// `ready` is called once clients are served.
 ///
 /// # Errors
-/// When the node cannot start: a port in use, a folder that cannot be written.
+/// If the node cannot start, for example because a port is in use or the directory is not writable.
 pub fn run(
     mut config: Config,
     config_file: &str,
@@ -66,7 +66,7 @@ pub fn run(
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
     search::start(node.search.clone(), node.barrier.participant())?;
-    // Before the data are loaded: it says how far that is.
+    // Start before loading, so that it can report progress.
     http::start(&node)?;
     let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = main.block_on(async { Signals::new() })?;
@@ -98,22 +98,22 @@ pub fn run(
     Ok(())
 }
 
-/// What comes before the workers start.
+/// Initialization that precedes the workers' start.
 fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     announce(node);
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
     commands::backup::load_time(node);
-    // Why it cannot be is in the log; the server works without.
+    // Failure is logged and not fatal.
     let _ = settings::set_oom_score(settings, true);
     memory::start(settings.jemalloc_bg_thread);
     Ok(())
 }
 
-/// Loads these files of an append-only log as a start does, into a node that opens no port and writes nothing.
+/// Replays these AOF files as at startup, into a node that opens no port and writes nothing.
 ///
 /// # Errors
-/// What a start would fail with.
+/// The errors that startup would report.
 pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start();
     let workers = worker_count(config.settings());
@@ -125,7 +125,7 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
     outcome
 }
 
-/// What a node without sentinels starts from.
+/// The startup parameters of a node without sentinels.
 fn origin(config: Config, workers: usize) -> anyhow::Result<Origin> {
     Ok(Origin {
         commands: CommandTable::new(&commands::all(), &config.settings().rename_command.0)?,
@@ -150,14 +150,14 @@ fn start_tasks(node: &Node, settings: &Settings) {
     }
 }
 
-/// Goes into the node's folder, where it finds its group of sentinels and which settings it shares.
+/// Changes to the data directory, and loads the saved sentinel group and shared settings.
 fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
     let dir = &config.settings().dir;
     fs::create_dir_all(dir)
         .and_then(|()| std::env::set_current_dir(dir))
         .with_context(|| format!("Can't chdir to '{dir}'"))?;
-    // Whole from now on: relative to the folder that it names, it would name another.
-    let dir = std::env::current_dir().context("cannot tell the working folder")?;
+    // Make the path absolute: after the chdir, a relative one would resolve differently.
+    let dir = std::env::current_dir().context("cannot determine the working directory")?;
     config.resolve("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;
     let sentinel_group = control::sentinel_group(config.settings())?;
     let is_released = control::is_released(config.settings());
@@ -171,12 +171,13 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
     Ok(sentinel_group)
 }
 
-/// Takes a shared lock on the data folder, so that `restore --folders` refuses it. Not every file system has locks.
+/// Takes a shared lock on the data directory, so that `restore --folders` refuses it. Best effort:
+/// not all file systems support locks.
 fn mark_folder_in_use() -> Option<fs::File> {
     fs::File::open(".").ok().filter(|folder| folder.try_lock_shared().is_ok())
 }
 
-/// The lines that supervisors and test suites look for at the start.
+/// Logs the startup line that supervisors and test suites wait for.
 fn announce(node: &Node) {
     let settings = node.live.load().settings.clone();
     let mode = if settings.cluster_enabled { "cluster" } else { "standalone" };
@@ -185,12 +186,12 @@ fn announce(node: &Node) {
     tracing::info!("Slotward {VERSION}, mode {mode}, port {port}, PID: {pid}, Server initialized");
 }
 
-/// Threads that serve connections: what the setting says, or three for every four cores.
+/// The number of workers: `io-threads`, or by default three quarters of the cores.
 ///
-/// Measured with the load generator on the same two cores: one worker takes 0.54 µs per command 16
-/// deep and 8.7 µs without pipelining, two take 0.80 and 10.8 (they sleep and wake more often) for
-/// the same throughput. The kernel's side of the network, snapshots and the control plane use the
-/// cores that are left.
+/// Measured with the load generator on the same two cores: one worker uses 0.54 µs per command at
+/// pipeline depth 16 and 8.7 µs without pipelining; two use 0.80 and 10.8 µs (more sleeps and
+/// wakeups) for the same throughput. The remaining cores go to kernel networking, snapshots and the
+/// control plane.
 fn worker_count(settings: &Settings) -> usize {
     match settings.io_threads {
         0 => {
@@ -216,7 +217,7 @@ fn start_workers(
 ) -> anyhow::Result<Vec<std::thread::JoinHandle<()>>> {
     let mut inboxes = Vec::new();
     let mut receivers = Vec::new();
-    // One more, that serves no connections: it applies a master's stream.
+    // One extra worker, the applier, serves no connections and applies the master's stream.
     for _ in 0..=workers {
         let (inbox, receiver) = mpsc::unbounded_channel();
         inboxes.push(inbox);
@@ -227,15 +228,15 @@ fn start_workers(
     worker::start_all(node, receivers)
 }
 
-/// What follows the loading.
+/// The next step after loading.
 enum Start {
-    /// These are still to be served.
+    /// Continue, and start serving these listeners.
     Serve(Vec<Listener>),
-    /// A signal came.
+    /// Exit, because a signal arrived.
     End,
 }
 
-/// Loads what the node kept. If that takes time, clients are served meanwhile: they are told so.
+/// Loads the persisted data. If that is slow, accepts clients meanwhile and replies `LOADING`.
 async fn load_kept(
     node: &Arc<Node>,
     mut listeners: Vec<Listener>,
@@ -259,8 +260,8 @@ fn end_while_loading(signal: &str) -> Start {
     Start::End
 }
 
-/// Waits until a signal comes or somebody asks for the end, and until the node has left its shard in
-/// order and kept its data. A second request does not wait for the former, nor does SIGINT after a signal.
+/// Waits for a signal or `SHUTDOWN`, then leaves the shard gracefully and saves the data. A second
+/// request, or SIGINT after a signal, skips the wait for leaving the shard.
 async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Result<()> {
     loop {
         tokio::select! {
@@ -280,7 +281,7 @@ async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Re
             () = leave => false,
             () = node.shutdown.hurried() => false,
             name = signals.insistent() => {
-                tracing::warn!("Received {name} while shutting down: waiting for nobody");
+                tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");
                 false
             }
             () = node.shutdown.cancelled() => true,
@@ -305,7 +306,7 @@ async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Re
     }
 }
 
-/// How the settings say that a signal ends the process.
+/// The shutdown options configured for this signal.
 fn wish_of(settings: &Settings, signal: &str) -> Wish {
     let said = match signal {
         "SIGINT" => settings.shutdown_on_sigint,
@@ -314,11 +315,12 @@ fn wish_of(settings: &Settings, signal: &str) -> Wish {
     Wish { now: said.now, save: said.save, force: said.force }
 }
 
-/// The signals that end the process.
+/// The termination signals.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// A file has reached the limit of its size: the write that fails says so, the signal would end us.
+    /// Catches SIGXFSZ, so that exceeding the file size limit fails the write instead of killing
+    /// the process.
     _file_size: Signal,
 }
 
@@ -331,18 +333,18 @@ impl Signals {
         })
     }
 
-    /// Waits for somebody who wants the end at once. That is who presses Ctrl+C again; supervisors repeat
-    /// SIGTERM without knowing what it would cost.
+    /// Waits for SIGINT, which forces an immediate shutdown. Repeated SIGTERMs are ignored, since
+    /// supervisors send them automatically.
     async fn insistent(&mut self) -> &'static str {
         loop {
             match self.next().await {
-                "SIGTERM" => tracing::warn!("Received SIGTERM again: the shutdown goes on"),
+                "SIGTERM" => tracing::warn!("Received SIGTERM again: shutdown already in progress"),
                 name => return name,
             }
         }
     }
 
-    /// The name of the next one that comes.
+    /// Waits for the next signal and returns its name.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

@@ -1,4 +1,4 @@
-//! What a node does by itself: closes idle connections, samples its rates, makes room.
+//! Periodic tasks, such as closing idle connections, sampling rates and evicting keys.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::search::commands as search;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
 
-/// Between two samples of the rates.
+/// The tick interval, at which rates are sampled.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// Between two looks for what operators should mend.
+/// Ticks between checks for problems that need an operator's attention.
 const NOTICE_TICKS: u64 = 50;
 
 /// Runs the node's timers, on one of its workers.
@@ -48,10 +48,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         let limited = node.live.load().settings.maxmemory > 0;
         if limited {
-            // Eviction needs it exact: no write of this worker comes in between.
+            // Eviction needs an exact value, so measure with no write of this worker in between.
             node.measure_memory();
         } else if ticks.is_multiple_of(10) {
-            // The allocator takes most of a millisecond to add up what it has.
+            // Collecting allocator statistics takes almost a millisecond.
             let node = node.clone();
             drop(tokio::task::spawn_blocking(move || node.measure_memory()));
         }
@@ -74,8 +74,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             notice(node);
         }
         node.stats.on_timers(begun.elapsed().as_micros() as u64);
-        // Whoever makes a key ready serves those who wait for it; a master that could not write
-        // then does it now, as does anybody who should have and did not.
+        // Normally the command that makes a key ready serves its blocked clients. This is the
+        // fallback, for example for a master that could not write at the time.
         if node.keyspace.has_ready() {
             blocking::serve_waiting_in(&worker, node.keyspace.ready_slots()).await;
         }
@@ -83,7 +83,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             replica_expiry::tick(&worker).await;
         }
         if limited && node.expiry_policy() == ExpiryPolicy::Delete && !node.loading.is_active() {
-            // What the last command that needed memory left for later.
+            // Finish the eviction that the last write deferred.
             let _inside = worker.participant.enter();
             eviction::make_room(&worker, &node.live.load());
         }
@@ -98,7 +98,7 @@ fn maintain_security(node: &Node) {
     node.security.keyring.maintain();
 }
 
-/// Has the log say what is wrong for clients.
+/// Logs warnings about client errors and lagging replicas.
 fn notice(node: &Node) {
     let end = node.replication.offset().0;
     let replicas = node.replication.replicas.all().into_iter();
@@ -109,7 +109,7 @@ fn notice(node: &Node) {
     node.observe.notice(clock::unix_now().0 / 1000, &node.stats.totals().by_error, behind);
 }
 
-/// Looks after some of the connections, and after all of them within a second.
+/// Checks a tenth of the connections, so that all are covered each second.
 fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unauthenticated) {
     let live = node.live.load();
     let share = node.clients.count() / 10 + 1;
@@ -119,7 +119,7 @@ fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unaut
         if client.account.load().is_none()
             && !client.is(mark::MASTER)
             && node.acl.newcomer().is_none()
-            // A pause holds back AUTH, too.
+            // A pause also blocks AUTH.
             && !node.pause.stops(false)
         {
             close_if_idle(&client, live.settings.auth_timeout);
@@ -129,7 +129,7 @@ fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unaut
     unauthenticated.limit(node);
 }
 
-/// Ends a connection that has been silent for longer than `timeout`.
+/// Closes a connection that has been idle for more than `timeout` seconds.
 fn close_if_idle(client: &Client, timeout: u64) {
     let seconds = i64::try_from(timeout).unwrap_or(i64::MAX / 2000);
     let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
@@ -140,7 +140,7 @@ fn close_if_idle(client: &Client, timeout: u64) {
     }
 }
 
-/// Ends subscribers that have not read for too long what was published for them.
+/// Disconnects subscribers that have exceeded their output buffer limit for too long.
 fn check_mailboxes(node: &Arc<Node>) {
     if !node.pubsub.has_subscribers() && !node.tracking.is_used() {
         return;

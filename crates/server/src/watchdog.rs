@@ -1,9 +1,11 @@
-//! Notices workers that are stuck.
+//! Detects stuck workers.
 //!
-//! Each worker gets an empty task again and again. One that does not run it within `worker-timeout-ms` is stuck. Long
-//! scripts and commands that wait let their worker run other tasks, so they do not count.
+//! Each worker periodically gets a no-op task, and is stuck if it does not run it within
+//! `worker-timeout-ms`. Long scripts and blocking commands yield to other tasks, so they do not
+//! count.
 //!
-//! While a worker is stuck, the node fails its health checks and sends no heartbeats, and a shutdown waits for nothing.
+//! While a worker is stuck, the node fails its health checks, sends no heartbeats, and exits
+//! immediately on shutdown.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,19 +20,19 @@ use crate::node::Node;
 use crate::persistence::aof;
 
 const INTERVAL_MS: u64 = 250;
-/// How long the append-only log may take to reach the disk before a stuck node exits.
+/// Timeout for fsyncing the AOF before a stuck node exits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Probe {
     /// The task holds a clone until it has run.
     task: Arc<()>,
-    /// Counted in rounds and not by the clock: a process that was suspended is not stuck.
+    /// Counted in ticks rather than wall time, so that a suspended process does not look stuck.
     waited_ms: u64,
     is_stuck: bool,
 }
 
-/// Starts the thread, which ends with the workers.
+/// Starts the watchdog thread, which exits with the workers.
 pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
     let node = Arc::clone(node);
     thread::Builder::new().name("watchdog".into()).spawn(move || run(&node)).map(drop)
@@ -78,7 +80,7 @@ impl Probe {
                 event = "worker-stuck",
                 last_command = command.map(|id| node.commands.registry().full_name(CommandId(id))),
                 thread = thread_state(index),
-                advice = "a replica takes over; SIGTERM ends this node without a snapshot",
+                advice = "a replica takes over; SIGTERM stops this node without a snapshot",
                 "worker-{index} is stuck: it has run no other task for {} ms",
                 self.waited_ms
             );

@@ -1,4 +1,4 @@
-//! A node as its clients see it: real sockets, the whole path of a command.
+//! End-to-end tests of a node over real sockets.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use slotward_config::{CommandLine, Config, Sources, load, parse_command_line};
 use slotward_resp::{Value, decode_value, encode_command};
 
-/// A node on a Unix socket of its own; ends with the test.
+/// A node on its own Unix socket, stopped on drop.
 struct Server {
     path: PathBuf,
     thread: Option<JoinHandle<()>>,
@@ -19,7 +19,7 @@ impl Server {
     fn start(options: &[&str]) -> Server {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        // Of its own: a node loads what it finds there.
+        // Use a fresh directory: a node loads any data it finds.
         let name = format!("slotward-{}-{number}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         let path = folder.join("socket");
@@ -52,7 +52,7 @@ impl Server {
     }
 
     fn connect(&self) -> Client {
-        // The socket is there as soon as the node listens, which takes a moment.
+        // Retry until the node is listening.
         let stream = loop {
             match UnixStream::connect(&self.path) {
                 Ok(stream) => break stream,
@@ -66,7 +66,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         let mut client = self.connect();
-        // Where no password is set, this is an error that changes nothing.
+        // Fails harmlessly if no password is set.
         client.call(&["AUTH", "secret"]);
         client.send(&["SHUTDOWN", "NOSAVE"]);
         let ended = self.thread.take().expect("it is joined once").join();
@@ -110,7 +110,7 @@ impl Client {
         self.reply()
     }
 
-    /// The reply as text: what tests compare with.
+    /// Returns the reply as text, for assertions.
     fn text(&mut self, words: &[&str]) -> String {
         show(&self.call(words))
     }
@@ -222,7 +222,7 @@ fn a_transaction_is_one() {
             ("WATCH a b", "OK"),
         ],
     );
-    // What changes a watched key: another's write, a flush, but not a read.
+    // Another client's write or a flush invalidates a watch; a read does not.
     check(&mut two, &[("GET a", "1"), ("SET b 5", "OK")]);
     check(&mut one, &[("MULTI", "OK"), ("SET a 7", "QUEUED"), ("EXEC", "nil"), ("GET a", "1")]);
     check(&mut one, &[("WATCH a", "OK"), ("UNWATCH", "OK")]);
@@ -231,7 +231,7 @@ fn a_transaction_is_one() {
     check(&mut one, &[("WATCH a", "OK")]);
     check(&mut two, &[("FLUSHALL", "OK")]);
     check(&mut one, &[("MULTI", "OK"), ("SET a 7", "QUEUED"), ("EXEC", "nil")]);
-    // Commands about the whole keyspace are part of it.
+    // Whole-keyspace commands also work in a transaction.
     check(
         &mut one,
         &[
@@ -264,7 +264,7 @@ fn commands_may_come_in_any_pieces() {
     for piece in [1, 7, 1000, 16 << 10, 100_000, bytes.len()] {
         let mut writer = client.stream.try_clone().expect("a second handle");
         std::thread::scope(|scope| {
-            // Pieces of one byte for a while, then larger ones, or the test takes too long.
+            // Send single bytes at first, then larger chunks to keep the test fast.
             let (slow, fast) = bytes.split_at(if piece < 1000 { 2000 } else { 0 });
             scope.spawn(move || {
                 slow.chunks(piece).for_each(|chunk| writer.write_all(chunk).expect("written"));
@@ -378,7 +378,7 @@ fn a_scan_finds_every_key_once_the_database_stands_still() {
     assert_eq!(client.text(&["SCAN", "0", "COUNT", "0"]), "-ERR syntax error");
 }
 
-/// Many writers on one key, many transactions over several: nothing is lost, nobody starves.
+/// Concurrent writers on one key and multi-key transactions: no lost updates and no starvation.
 #[test]
 fn contended_slots_are_handed_on() {
     let server = Server::start(&[]);

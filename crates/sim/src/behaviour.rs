@@ -1,4 +1,4 @@
-//! What users notice of a failover: that it happens, how soon, and that nothing else does.
+//! Tests of user-visible failover behaviour: that it happens, how fast, and without side effects.
 
 use slotward_failover::{Basis, FailoverMode, FailoverRequest, NodeEvent, SentinelEvent};
 use slotward_topology::Timing;
@@ -17,7 +17,7 @@ fn formed(seed: u64, nodes: usize) -> (World, Proc) {
     formed_as(Plan::one_shard(seed, nodes))
 }
 
-/// How many milliseconds until another than `old` accepts writes.
+/// Returns the milliseconds until a node other than `old` accepts writes.
 fn successor(world: &mut World, old: Proc) -> u64 {
     let began = world.now_ms();
     let another = |world: &World| world.master(0).is_some_and(|master| master != old);
@@ -32,7 +32,7 @@ fn had(world: &World, basis: Basis) -> bool {
 fn comes_together(world: &mut World) {
     let together = world.converges_within(30_000);
     assert_eq!(world.violation(), None);
-    assert!(together, "never comes together:\n{}", world.picture());
+    assert!(together, "does not converge:\n{}", world.picture());
 }
 
 fn request(world: &World, mode: FailoverMode) -> FailoverRequest {
@@ -80,7 +80,7 @@ fn when_all_restart_the_shard_comes_back() {
     assert!(had(&world, Basis::AllRestarted), "{:?}", world.promotions());
 }
 
-/// A replica that was not in the set holds more than what the restarted set brought back.
+/// A replica outside the in-sync set has more data than the restarted members recovered.
 #[test]
 fn when_all_restart_whoever_holds_most_goes_on() {
     let (mut world, master) = formed(6, 3);
@@ -89,7 +89,7 @@ fn when_all_restart_whoever_holds_most_goes_on() {
     world.run_for(100);
     world.start(late);
     assert!(world.run_until(2_000, |world| world.is_linked(late)));
-    assert!(!world.in_set(late), "it has only just come");
+    assert!(!world.in_set(late), "it has only just connected");
     let held = world.data_len(late);
     for node in world.nodes().filter(|&node| node != late) {
         world.kill(node);
@@ -171,7 +171,7 @@ fn without_sentinels_the_data_plane_goes_on() {
     assert_eq!(world.master(0), Some(master), "its replicas hold its lease");
     world.sentinels().for_each(|sentinel| world.start(sentinel));
     world.run_for(3_000);
-    assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch), "nobody was blamed");
+    assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch), "no failover happened");
     comes_together(&mut world);
 }
 
@@ -202,7 +202,7 @@ fn the_leader_dies_in_the_middle() {
     }
 }
 
-/// With a successor at hand from the moment at which a replica has caught up.
+/// A replica is promotable as soon as it has caught up.
 #[test]
 fn a_replica_that_has_caught_up_joins_at_once() {
     let (mut world, master) = formed(14, 2);
@@ -220,7 +220,7 @@ fn nobody_waits_for_the_copies_of_a_dead_master() {
     world.kill(master);
     successor(&mut world, master);
     let out = world.run_until(100, |world| !world.in_set(master));
-    assert!(out, "it is still to acknowledge:\n{}", world.picture());
+    assert!(out, "it is still in the in-sync set:\n{}", world.picture());
     comes_together(&mut world);
 }
 

@@ -1,4 +1,4 @@
-//! What is promised, checked at every step that could break it.
+//! Safety invariants, checked at every step that could violate them.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use crate::history::{KEYS, Mark};
 use crate::register;
 use crate::world::{Proc, World};
 
-/// What has been promised to clients of one shard.
+/// The guarantees given to one shard's clients.
 #[derive(Debug, Default, Clone)]
 struct Promised {
-    /// The longest history acknowledged as held by all.
+    /// The longest history acknowledged in in-sync mode.
     acknowledged: Mark,
     /// The newest epoch in which anything was acknowledged.
     epoch: Epoch,
-    /// Since when: everybody's memory was lost then.
+    /// When the guarantees were last reset, because all in-sync data was lost.
     since: u64,
 }
 
-/// What the observer keeps.
+/// The invariant checker's state.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// The first broken promise.
+    /// The first invariant violation.
     pub(crate) violation: Option<String>,
     shards: Vec<Promised>,
     /// The newest epoch that each node has acted in.
@@ -52,12 +52,12 @@ impl Watch {
         self.violation.get_or_insert(text);
     }
 
-    /// What was last acknowledged as held by all.
+    /// The last position acknowledged in in-sync mode.
     pub(crate) fn acknowledged(&self, shard: usize) -> Mark {
         self.shards[shard].acknowledged
     }
 
-    /// A node takes a role: its epochs never fall, restarts included.
+    /// Checks on a role change that the node's epoch never decreases, even across restarts.
     pub(crate) fn on_role(&mut self, proc: Proc, shard: usize, epoch: Epoch) {
         if epoch == Epoch(0) {
             return;
@@ -94,8 +94,8 @@ impl World {
         }
     }
 
-    /// A node was given a lease: nobody else of the shard may hold one, frozen or not, and it has
-    /// all that was acknowledged as held by all.
+    /// Checks a new lease: no other node of the shard holds one, even if frozen, and the holder has
+    /// every write acknowledged in in-sync mode.
     pub(crate) fn check_lease(&mut self, proc: Proc) {
         let shard = self.shard_index(proc);
         if !self.has_lease(proc) {
@@ -127,11 +127,12 @@ impl World {
         }
     }
 
-    /// A client was answered: `held` says what everybody holds, if it waited for that.
+    /// Records a reply to a client. `held` is the fully replicated position, if the reply waited
+    /// for the replicas.
     pub(crate) fn on_acknowledged(&mut self, shard: usize, epoch: Epoch, held: Option<Mark>) {
         let promised = &mut self.watch.shards[shard];
         if epoch < promised.epoch {
-            // The test of the lease came before; the reply may have been written late.
+            // The lease check passed earlier; the reply may have been delayed.
             return;
         }
         promised.epoch = epoch;
@@ -143,7 +144,7 @@ impl World {
         }
     }
 
-    /// What clients saw, key by key, must be what one register could have done.
+    /// Checks that each key's client history is linearizable.
     pub(crate) fn check_registers(&mut self) {
         for shard in 0..self.shard_count() {
             let since = self.watch.shards[shard].since;

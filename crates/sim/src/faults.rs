@@ -1,4 +1,4 @@
-//! What can go wrong by itself while a world runs.
+//! Random background faults.
 
 use crate::random::Random;
 use crate::world::MS;
@@ -6,33 +6,33 @@ use crate::world::MS;
 /// Probabilities in per mille, times in microseconds.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
-    /// A message is lost: on a connection it is sent again later, elsewhere it is gone.
+    /// Message loss. On a connection the message is retransmitted later; otherwise it is dropped.
     pub(crate) loss: u64,
-    /// Elsewhere than on connections: a message arrives twice.
+    /// Message duplication, except on connections.
     pub(crate) twice: u64,
-    /// Most messages take less than this.
+    /// Maximum normal message delay.
     pub(crate) delay_max: u64,
-    /// Some take up to three seconds, longer than every timeout.
+    /// A delay of up to three seconds, longer than every timeout.
     pub(crate) long_delay: u64,
-    /// A write to disk takes less than this.
+    /// Maximum disk write latency.
     pub(crate) disk_max: u64,
-    /// The leader of the group changes without need, looked at every ten milliseconds.
+    /// A spurious leader change, sampled every ten milliseconds.
     pub(crate) whim: u64,
-    /// An established connection ends without need: a router forgot it.
+    /// A spurious connection reset, as when a router drops its state.
     pub(crate) reset: u64,
-    /// Messages on the streams to the sentinels are treated as if each travelled alone.
+    /// Whether messages on sentinel streams behave like datagrams.
     pub(crate) datagrams: bool,
-    /// A process stands still for a while, in the middle of anything.
+    /// A process stalls at an arbitrary point.
     pub(crate) stutter: u64,
 }
 
 impl Faults {
-    /// A quiet local network.
+    /// A fault-free local network.
     pub fn none() -> Faults {
         Faults { delay_max: MS, disk_max: 2 * MS, ..Faults::default() }
     }
 
-    /// Faults of this seed.
+    /// Draws a random fault profile.
     pub fn of(random: &mut Random) -> Faults {
         Faults {
             loss: random.one_of(&[0, 3, 30]),

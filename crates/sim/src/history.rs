@@ -1,11 +1,11 @@
-//! What a node's data set is here: every write in order, comparable at one glance.
+//! The model of a node's dataset: its ordered writes, hash-chained for cheap comparison.
 
 use slotward_types::{Epoch, ReplOffset};
 
-/// How many keys a shard has.
+/// Number of keys per shard.
 pub(crate) const KEYS: usize = 4;
 
-/// How many bytes a write takes in the replication log.
+/// Size of a write in the replication log.
 pub(crate) const WRITE_BYTES: u64 = 8;
 
 /// One write.
@@ -13,13 +13,13 @@ pub(crate) const WRITE_BYTES: u64 = 8;
 pub(crate) struct Write {
     /// The epoch of the master that executed it.
     pub(crate) epoch: Epoch,
-    /// Which operation of the clients it was; its value, too.
+    /// The client operation's id, which is also the value written.
     pub(crate) op: u64,
     /// The key.
     pub(crate) key: usize,
 }
 
-/// A point in a history that names all that comes before it.
+/// Identifies a prefix of a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Mark {
     len: usize,
@@ -32,11 +32,11 @@ impl Mark {
     }
 }
 
-/// All writes in order, and what the keys hold after them.
+/// All writes in order, and the resulting values.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     writes: Vec<Write>,
-    /// `hashes[n]` stands for the first `n + 1` writes.
+    /// `hashes[n]` covers the first `n + 1` writes.
     hashes: Vec<u64>,
     values: [u64; KEYS],
 }
@@ -74,12 +74,12 @@ impl History {
         self.writes.last().map_or(Epoch(0), |write| write.epoch)
     }
 
-    /// Everything up to now.
+    /// Returns the mark of the whole history.
     pub(crate) fn mark(&self) -> Mark {
         Mark { len: self.len(), hash: self.hashes.last().copied().unwrap_or(0) }
     }
 
-    /// Whether it begins with what the mark stands for.
+    /// Whether the history starts with the marked prefix.
     pub(crate) fn includes(&self, mark: Mark) -> bool {
         mark.len == 0 || self.hashes.get(mark.len - 1) == Some(&mark.hash)
     }

@@ -1,11 +1,10 @@
-//! The control plane under a seed: the machines of `failover` in a world where everything goes
-//! wrong, and the checkers that watch.
+//! Deterministic simulation of the control plane: the `failover` state machines under fault
+//! injection, with invariant checkers.
 //!
-//! Owns virtual time, the network, the disks and the clocks of that world, and what is checked at
-//! each of its steps. Knows no rule of its own: what a node or a sentinel does is decided by the
-//! same code that runs in the product. Never part of the product.
+//! Provides virtual time, the network, disks, clocks and per-step checks. It has no protocol logic:
+//! nodes and sentinels run the production code. It is never shipped.
 //!
-//! **Invariant:** a run follows from its seed alone, so that a failing seed can be shown again.
+//! **Invariant:** a run depends only on its seed, so a failure can be reproduced.
 
 #[cfg(test)]
 mod behaviour;

@@ -1,4 +1,5 @@
-//! One random life: faults for a while, then peace, in which everything has to come together.
+//! One randomized run: a period of faults, then a fault-free period in which the cluster must
+//! converge.
 
 use slotward_failover::{Basis, FailoverMode, NodeEvent};
 use slotward_topology::Timing;
@@ -8,22 +9,22 @@ use crate::faults::Faults;
 use crate::random::Random;
 use crate::world::{MS, Plan, Proc, World};
 
-/// What happened in a run, to see that it was worth it.
+/// A run's statistics, which show its coverage.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// How many events.
+    /// Number of events.
     pub events: u64,
-    /// Promotions because the master's process had ended, because its lease had run out, with its
-    /// consent; confirmations; when all had restarted.
+    /// Promotions by basis: master exited, lease expired, master consented, master confirmed, all
+    /// restarted.
     pub promotions: [u64; 5],
-    /// Clients answered.
+    /// Number of client replies.
     pub replies: u64,
-    /// Partial and full synchronisations.
+    /// Numbers of partial and full syncs.
     pub synchronisations: [u64; 2],
 }
 
 impl Report {
-    /// Adds another run's.
+    /// Adds another run's statistics.
     pub fn add(&mut self, other: &Report) {
         self.events += other.events;
         self.replies += other.replies;
@@ -55,7 +56,7 @@ impl Report {
     }
 }
 
-/// What the world of this seed is made of.
+/// Derives the world's configuration from a seed.
 pub fn plan(seed: u64) -> Plan {
     let mut random = Random::new(seed ^ 0x5eed);
     let shards = random.one_of(&[&[2][..], &[3], &[3], &[2, 2], &[3, 2]]);
@@ -71,17 +72,17 @@ pub fn plan(seed: u64) -> Plan {
         sentinels,
         voters: sentinels,
         shards: shards.to_vec(),
-        // As fast as the margin allows, exactly.
+        // Exactly the maximum drift that the margin allows.
         drift_percent: u64::from(timing.drift_percent),
         timing: Timing { fencing_strict: strict, ..timing },
         repl_timeout: random.one_of(&[2_000, 6_000]) * MS,
     }
 }
 
-/// Lives the seed's life in this world.
+/// Runs the seed's fault schedule in this world.
 ///
 /// # Errors
-/// Says what was broken, or that it never came together.
+/// On an invariant violation or a failure to converge.
 pub fn live(mut world: World, seed: u64) -> Result<Report, String> {
     let mut random = Random::new(seed ^ 0xfa17);
     world.run_for(3_000 + random.below(1500));
@@ -98,17 +99,15 @@ pub fn live(mut world: World, seed: u64) -> Result<Report, String> {
     world.check_registers();
     match world.violation() {
         Some(violation) => Err(format!("seed {seed} {violation}")),
-        None if !converges => {
-            Err(format!("seed {seed} never comes together:\n{}", world.picture()))
-        }
+        None if !converges => Err(format!("seed {seed} does not converge:\n{}", world.picture())),
         None => Ok(Report::of(&world)),
     }
 }
 
-/// The same; a failed assertion of a machine is a finding, too.
+/// Like [`simulate`], but also reports a failed assertion as an error.
 ///
 /// # Errors
-/// Says what was broken.
+/// On a violation, a failure to converge or a panic.
 pub fn live_caught(seed: u64) -> Result<Report, String> {
     caught(|| live(World::new(plan(seed)), seed)).map_err(|broken| {
         if broken.starts_with("seed") { broken } else { format!("seed {seed} {broken}") }
@@ -125,7 +124,7 @@ pub(crate) fn caught<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, St
     })
 }
 
-/// Something goes wrong, or is repaired.
+/// Injects or repairs a random fault.
 fn mishap(world: &mut World, random: &mut Random) {
     let procs = world.procs().len() as u64;
     let proc = random.below(procs) as Proc;
@@ -142,7 +141,7 @@ fn mishap(world: &mut World, random: &mut Random) {
             world.start_with(proc, kept);
         }
         3 if is_node => {
-            // A quick restart: a supervisor's.
+            // An immediate restart, as by a supervisor.
             world.kill(proc);
             world.start_with(proc, 0);
         }
@@ -151,7 +150,7 @@ fn mishap(world: &mut World, random: &mut Random) {
         7 | 8 => world.thaw(proc),
         9 => world.isolate(proc),
         10..=12 => world.rejoin(proc),
-        // The sentinels do not hear it, its replicas may; or the other way round.
+        // A one-way partition from the sentinels. Its replicas may still reach it.
         13 => world.sentinels().for_each(|sentinel| world.cut(proc, sentinel)),
         14 => world.sentinels().for_each(|sentinel| world.cut(sentinel, proc)),
         15 if is_node => {
@@ -173,7 +172,7 @@ fn mishap(world: &mut World, random: &mut Random) {
     }
 }
 
-/// The network falls into two halves.
+/// Partitions the network into two random sides.
 fn halves(world: &mut World, random: &mut Random) {
     let side: Vec<bool> = world.procs().map(|_| random.chance(500)).collect();
     for one in world.procs() {

@@ -1,4 +1,4 @@
-//! Runs seeds: one of them as a readable story, or many on all cores.
+//! Runs one seed with a readable trace, or many seeds on all cores.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -12,16 +12,16 @@ use slotward_sim::{Report, SCENARIOS, World, live, live_caught, plan};
 const USAGE: &str = "\
 Usage: cargo xtask sim [--seed N | --seeds N [--from N]] [--plant NAME]
 
-  --seed N      one life, told line by line; ends with what it broke, if it broke something
-  --seeds N     so many lives on all cores (1000 if nothing is said)
-  --from N      begin with this seed (0 if nothing is said)
-  --plant NAME  in a broken variant of the protocol
-  --plants      names them
-  --story NAME  a directed story, told line by line; with --broken yes without its rule
-  --stories     names them, and says what becomes of each with and without its rule
-  --scale N     what clusters of up to so many shards cost: the table of docs/scale.md
-  --moves N     so many lives of the world of slot moves
-  --hunt        looks for each of them in as many seeds, and says which seed finds it
+  --seed N      run one seed, printing its trace and any violation
+  --seeds N     run N seeds on all cores (default: 1000)
+  --from N      first seed (default: 0)
+  --plant NAME  enable a planted bug
+  --plants      list the planted bugs
+  --story NAME  trace a scripted scenario; --broken yes enables its planted bug
+  --stories     run every scenario with and without its planted bug
+  --scale N     measure clusters of up to N shards: the table in docs/reference/performance.md
+  --moves N     run N seeds of the slot move simulation
+  --hunt        print the first of 1500 seeds that detects each planted bug
 ";
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
     let mut left = arguments.iter();
     while let Some(name) = left.next() {
         let value = left.next().ok_or_else(|| USAGE.to_owned())?;
-        let number = || value.parse().map_err(|_| format!("{value} is no number\n{USAGE}"));
+        let number = || value.parse().map_err(|_| format!("{value} is not a number\n{USAGE}"));
         match name.as_str() {
             "--seed" => options.seed = Some(number()?),
             "--seeds" => options.seeds = Some(number()?),
@@ -89,7 +89,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
             "--from" => options.from = number()?,
             "--plant" => {
                 let named = Plant::ALL.iter().find(|bug| format!("{bug:?}") == *value);
-                let named = named.ok_or_else(|| format!("no plant is called {value}\n{USAGE}"))?;
+                let named = named.ok_or_else(|| format!("unknown planted bug {value}\n{USAGE}"))?;
                 options.plant = Some(*named);
             }
             _ => return Err(USAGE.to_owned()),
@@ -98,7 +98,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
     Ok(options)
 }
 
-/// One seed, line by line.
+/// Runs one seed and prints its trace.
 fn tell(seed: u64, bug: Option<Plant>) -> Result<String, String> {
     plant(bug);
     let mut world = World::new(plan(seed));
@@ -108,7 +108,7 @@ fn tell(seed: u64, bug: Option<Plant>) -> Result<String, String> {
     live(world, seed).map(|report| summary(1, &report))
 }
 
-/// The world of slot moves.
+/// Runs the slot move simulation.
 fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
     plant(bug);
     let (mut begun, mut committed, mut acknowledged) = (0, 0, 0);
@@ -119,19 +119,19 @@ fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
         acknowledged += report.acknowledged;
     }
     Ok(format!(
-        "{count} seeds of moves: no promise broken; {begun} begun, {committed} committed, \
+        "{count} seeds of moves: no violations; {begun} begun, {committed} committed, \
          {acknowledged} writes acknowledged"
     ))
 }
 
-/// Real time since the first question: what is measured by it is real, too.
-#[expect(clippy::disallowed_methods, reason = "no rule depends on it")]
+/// Real time since the first call, for cost measurements.
+#[expect(clippy::disallowed_methods, reason = "used only for measurement")]
 fn clock() -> Duration {
     static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
     BEGUN.elapsed()
 }
 
-/// Clusters of several sizes, up to this many shards.
+/// Measures clusters of several sizes, up to `most` shards.
 fn scale(most: usize) -> Result<String, String> {
     let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::HEAD);
     for shards in [5, 15, 50, 150, 500].into_iter().filter(|shards| *shards <= most) {
@@ -140,19 +140,19 @@ fn scale(most: usize) -> Result<String, String> {
     Ok(String::new())
 }
 
-/// One directed story, line by line.
+/// Runs one scenario and prints its trace.
 fn story(options: &Options) -> Result<String, String> {
     let name = options.story.as_deref().unwrap_or_default();
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
-    let scenario = scenario.ok_or_else(|| format!("no story is called {name}\n{USAGE}"))?;
+    let scenario = scenario.ok_or_else(|| format!("unknown scenario {name}\n{USAGE}"))?;
     let tell = |line: &str| {
         let _gone = writeln!(std::io::stdout(), "{line}");
     };
     let told = scenario.run(options.seed.unwrap_or(0), options.broken, Some(tell));
-    told.map(|()| "no promise broken".to_owned())
+    told.map(|()| "no violations".to_owned())
 }
 
-/// What becomes of each story with and without its rule.
+/// Prints each scenario's result with and without its planted bug.
 fn stories(out: &mut impl Write) {
     std::panic::set_hook(Box::new(|_| {}));
     let first_line = |told: Result<(), String>| {
@@ -174,7 +174,7 @@ fn stories(out: &mut impl Write) {
     }
 }
 
-/// Which seed finds which broken variant first.
+/// Prints the first seed that detects each planted bug.
 fn hunt(out: &mut impl Write) {
     std::panic::set_hook(Box::new(|_| {}));
     for &bug in Plant::ALL {
@@ -185,7 +185,7 @@ fn hunt(out: &mut impl Write) {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "how fast it goes is shown, and changes nothing")]
+#[allow(clippy::disallowed_methods, reason = "used only for progress output")]
 fn run_many(options: &Options) -> Result<String, String> {
     let count = options.seeds.unwrap_or(1000);
     let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -235,10 +235,10 @@ fn summary(runs: u64, report: &Report) -> String {
     let [gone, ran_out, consent, confirmed, restarted] = report.promotions;
     let [partial, full] = report.synchronisations;
     format!(
-        "{runs} seeds, {} events: no promise broken, all came together\n\
+        "{runs} seeds, {} events: no violations, all converged\n\
          promotions: {gone} gone, {ran_out} ran out, {consent} consent, {confirmed} confirmed, \
          {restarted} all restarted\n\
-         {} replies, {partial} partial and {full} full synchronisations",
+         {} replies, {partial} partial and {full} full syncs",
         report.events, report.replies
     )
 }

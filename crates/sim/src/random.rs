@@ -1,14 +1,14 @@
-//! The only source of chance in a run.
+//! The only source of randomness in a run.
 
-/// Numbers that follow from a seed (xorshift).
+/// A seeded xorshift PRNG.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// The numbers of this seed; neighbouring seeds have nothing in common.
+    /// Creates a generator. Adjacent seeds give unrelated sequences.
     pub fn new(seed: u64) -> Self {
         let mut random = Random((seed.wrapping_add(1)).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        // The first few still resemble those of the neighbouring seed.
+        // Discard the first outputs, which correlate between adjacent seeds.
         for _ in 0..8 {
             random.below(2);
         }
@@ -26,15 +26,15 @@ impl Random {
         (self.0 >> 16) % limit
     }
 
-    /// Whether something happens that does so in so many of a thousand cases.
+    /// Returns `true` with probability `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of these.
+    /// Returns a random element.
     ///
     /// # Panics
-    /// If there are none.
+    /// If the slice is empty.
     pub fn one_of<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize]
     }

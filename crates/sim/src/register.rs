@@ -1,20 +1,20 @@
-//! Whether what clients saw of one key could have happened to a single register.
+//! A linearizability checker for a single register.
 //!
-//! Every write has a value of its own, which makes that a question of intervals: all operations on
-//! one value form its zone, from the first end of any of them to the last beginning. A zone whose
-//! first end lies before its last beginning occupies that time: no two of these overlap, and no
-//! other value may live wholly inside one (Gibbons and Korach).
+//! Written values are unique, which reduces the check to intervals (Gibbons and Korach). The
+//! operations on one value form its zone, from their earliest end to their latest start. In a
+//! forward zone the end comes first. No two forward zones may overlap, and no backward zone may lie
+//! entirely inside one.
 
 use std::collections::BTreeMap;
 
-/// An operation that ended, or a write of which nobody knows whether it did.
+/// A completed operation, or a write with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// The value written or read; 0 is what was there at the beginning.
+    /// The value written or read. 0 is the initial value.
     pub(crate) value: u64,
     pub(crate) is_write: bool,
     pub(crate) began: u64,
-    /// Without end if nobody was answered.
+    /// `u64::MAX` if there was no reply.
     pub(crate) ended: u64,
 }
 
@@ -26,14 +26,14 @@ struct Zone {
 }
 
 impl Zone {
-    /// It occupies the time between: at its first end the value was there, at its last beginning it
-    /// still (or again) was.
+    /// Whether this is a forward zone: the register must hold the value from the earliest end to
+    /// the latest start.
     fn is_solid(&self) -> bool {
         self.first_end < self.last_begin
     }
 }
 
-/// Says what is wrong, if something is.
+/// Returns an error if the history is not linearizable.
 pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
     let mut zones: BTreeMap<u64, Zone> = BTreeMap::new();
     let mut written: BTreeMap<u64, u64> = BTreeMap::from([(0, 0)]);
@@ -61,7 +61,7 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
     for pair in solid.windows(2) {
         if pair[1].first_end < pair[0].last_begin {
             return Err(format!(
-                "values {} and {} were both there, in turns",
+                "values {} and {} were current at the same time",
                 pair[0].value, pair[1].value
             ));
         }
@@ -70,7 +70,7 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
         let index = solid.partition_point(|solid| solid.first_end < zone.last_begin);
         if index > 0 && zone.first_end < solid[index - 1].last_begin {
             let over = solid[index - 1].value;
-            return Err(format!("value {} came and went while {over} was there", zone.value));
+            return Err(format!("value {} was written while {over} stayed current", zone.value));
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! What the control plane costs as a cluster grows, and how long it takes when half of all masters die at once.
+//! Measures the control plane's cost as a cluster grows, and the recovery time when half of the
+//! masters crash at once.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -7,18 +8,19 @@ use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, RealClock, World};
 
-/// What stands above the rows.
+/// The table header.
 pub const HEAD: &str = "\
-| Nodes | Leader: MB/s | of a core | Each node: of a core | kB/s | Masters that die | Served again after ms | MB told meanwhile | Leader busy for ms |
+| Nodes | Leader: MB/s | of a core | Each node: of a core | kB/s | Masters that die | Served again after ms | MB sent meanwhile | Leader busy for ms |
 |--:|--:|--:|--:|--:|--:|--:|--:|--:|";
 
-/// How long the quiet cluster is watched, in milliseconds of its own time.
+/// Duration of the idle measurement, in simulated milliseconds.
 const WATCHED_MS: u64 = 10_000;
 
-/// A cluster of so many shards, each a master and a replica: a row of the table in docs/scale.md.
+/// Measures a cluster with one master and one replica per shard. Returns a row of the table in
+/// docs/reference/performance.md.
 ///
 /// # Errors
-/// When it does not come together, or not again.
+/// If the cluster does not start serving or does not recover.
 pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     let mut world = World::new(Plan {
         seed: 1,

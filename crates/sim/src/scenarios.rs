@@ -1,8 +1,8 @@
-//! What breaks without each rule, told by hand: the real machines survive every story, and the
-//! broken variant does not.
+//! Scripted scenarios that show why each rule is needed: the real state machines pass, and the
+//! planted bug fails.
 //!
-//! A story takes the world through one exact interleaving and says what went wrong. Those that
-//! random lives find quickly are in `tests/plants.rs`; these need steps that chance rarely takes.
+//! A scenario drives one exact interleaving that random runs rarely reach. Bugs that random runs
+//! find quickly are covered in `tests/lives.rs`.
 
 use slotward_failover::{
     Basis, Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, SentinelEvent,
@@ -15,15 +15,15 @@ use crate::world::{Plan, Proc, World};
 
 type Verdict = Result<(), String>;
 
-/// A story, the broken variant that does not survive it, and its name in docs/failover.md.
+/// A scenario, the planted bug that it detects, and its name in docs/internals/failover.md.
 pub struct Scenario {
     /// Its name.
     pub name: &'static str,
-    /// The rule taken away.
+    /// The planted bug.
     pub breaks: Plant,
-    /// What happens.
+    /// The steps to run.
     pub story: fn(&mut World) -> Verdict,
-    /// In which world.
+    /// Builds the world's configuration from a seed.
     pub plan: fn(u64) -> Plan,
 }
 
@@ -35,7 +35,7 @@ const fn of_two(name: &'static str, breaks: Plant, story: fn(&mut World) -> Verd
     Scenario { name, breaks, story, plan: |seed| Plan::one_shard(seed, 2) }
 }
 
-/// All stories.
+/// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     of_three("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
     of_three("what_a_sentinel_revoked_it_remembers", Plant::AckRevoked, revoked_and_restarted),
@@ -75,10 +75,10 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 impl Scenario {
-    /// Tells the story, with or without the bug.
+    /// Runs the scenario, with or without its bug.
     ///
     /// # Errors
-    /// Says what broke.
+    /// The violation or failed expectation.
     pub fn run(&self, seed: u64, broken: bool, tell: Option<fn(&str)>) -> Result<(), String> {
         plant(broken.then_some(self.breaks));
         let mut world = World::new((self.plan)(seed));
@@ -100,7 +100,7 @@ impl Scenario {
     }
 }
 
-// --- what stories are made of
+// --- helpers
 
 fn master(world: &World) -> Proc {
     world.master(0).expect("the shard has formed")
@@ -124,11 +124,11 @@ fn expect(holds: bool, what: &str) -> Verdict {
     if holds { Ok(()) } else { Err(what.to_owned()) }
 }
 
-/// Everything is repaired, and has to come together.
+/// Heals all faults and checks for convergence.
 fn comes_together(world: &mut World) -> Verdict {
     world.heal();
     let together = world.converges_within(30_000);
-    if together { Ok(()) } else { Err(format!("never comes together:\n{}", world.picture())) }
+    if together { Ok(()) } else { Err(format!("does not converge:\n{}", world.picture())) }
 }
 
 fn prepare(world: &mut World, from: Proc, node: Proc) {
@@ -157,16 +157,16 @@ fn volatile_revocation(world: &mut World) -> Verdict {
     }
     world.part(m, leader);
     world.part(m, a);
-    // A slow disk: the vote of the broken sentinel is out before.
+    // With a slow disk, the buggy sentinel votes before the write completes.
     world.faults.disk_max = 1;
     world.stall_disk(a, 4_000);
     world.run_for(2_500);
-    expect(world.master(0).is_none(), "one sentinel is no lease")?;
+    expect(world.master(0).is_none(), "one sentinel cannot grant a lease")?;
     world.kill(a);
     world.start(a);
     world.rejoin(a);
     world.run_for(200);
-    // Bad news travels slowly.
+    // Delay the master's notification.
     [a, b].into_iter().for_each(|sentinel| world.slow(sentinel, m, 600));
     for replica in replicas(world, m) {
         world.mend(replica, leader);
@@ -175,13 +175,13 @@ fn volatile_revocation(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// Sentinels that have revoked an epoch restart and hear its master again, but not yet each other.
+/// Sentinels that revoked an epoch restart and reach its master, but not yet each other.
 fn revoked_and_restarted(world: &mut World) -> Verdict {
     let m = master(world);
     replicas(world, m).into_iter().for_each(|replica| world.freeze(replica));
     world.sentinels().for_each(|sentinel| world.part(m, sentinel));
     world.run_for(2_000);
-    expect(world.master(0).is_none(), "nobody acknowledges")?;
+    expect(world.master(0).is_none(), "the lease is not renewed")?;
     for sentinel in world.sentinels() {
         world.kill(sentinel);
         world.start(sentinel);
@@ -196,8 +196,8 @@ fn revoked_and_restarted(world: &mut World) -> Verdict {
     expect(confirmed, "the master is never confirmed")
 }
 
-/// A master of epoch 1 comes back to sentinels that have revoked epoch 2 and do not remember the
-/// log's last entries.
+/// A master of epoch 1 returns to sentinels that have revoked epoch 2 but not applied the latest
+/// log entries.
 fn older_than_revoked(world: &mut World) -> Verdict {
     let m = master(world);
     world.isolate(m);
@@ -237,8 +237,7 @@ fn late_acknowledgement(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// A sentinel restarts while a master counts on what it acknowledged, and somebody forces a
-/// failover.
+/// A sentinel restarts while a master relies on its acknowledgement, and a failover is forced.
 fn sentinel_restarts(world: &mut World) -> Verdict {
     let m = master(world);
     let (leader, a, b) = sentinels(world);
@@ -275,8 +274,8 @@ fn replica_restarts(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// The replicas' promises are over, two sentinels acknowledge the master to the last moment; then
-/// somebody forces a failover.
+/// The replicas' promises have expired, and two sentinels keep renewing the lease until a failover
+/// is forced.
 fn forced_too_early(world: &mut World) -> Verdict {
     let m = master(world);
     let leader = world.leader();
@@ -286,7 +285,7 @@ fn forced_too_early(world: &mut World) -> Verdict {
     expect(world.master(0) == Some(m), "two sentinels still acknowledge")?;
     let (shard, epoch) = (shard(world), world.epoch(0));
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
-    // Bad news travels slowly.
+    // Delay the master's notification.
     world.sentinels().for_each(|sentinel| world.slow(sentinel, m, 600));
     world.tell_sentinel(leader, SentinelEvent::FailoverWished(request));
     world.run_for(4_000);
@@ -363,8 +362,8 @@ fn empty_member(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// The master restarts and lacks what it acknowledged last; the sentinels' last news of the replicas
-/// is older than that.
+/// The master restarts without its last acknowledged writes, and the sentinels' view of the
+/// replicas is older still.
 fn confirmed_by_offset(world: &mut World) -> Verdict {
     let m = master(world);
     for replica in replicas(world, m) {
@@ -381,7 +380,7 @@ fn confirmed_by_offset(world: &mut World) -> Verdict {
 
 // --- rule 5
 
-/// All of the set restart with their data; somebody outside it has a longer log of an older epoch.
+/// All in-sync members restart with their data. A non-member has a longer log from an older epoch.
 fn longest_is_not_newest(world: &mut World) -> Verdict {
     let m = master(world);
     let nodes = replicas(world, m);
@@ -411,9 +410,9 @@ fn longest_is_not_newest(world: &mut World) -> Verdict {
     });
     world.run_for(500);
     world.start_with(b, 1000);
-    expect(world.run_until(8_000, |world| world.master(0).is_some()), "somebody serves again")?;
+    expect(world.run_until(8_000, |world| world.master(0).is_some()), "a master serves again")?;
     let serving = master(world);
-    expect(world.history_includes(serving, acknowledged), "what was acknowledged last is lost")?;
+    expect(world.history_includes(serving, acknowledged), "the last acknowledged writes are lost")?;
     comes_together(world)
 }
 
@@ -432,14 +431,14 @@ fn old_master_dropped(world: &mut World) -> Verdict {
     world.rejoin(m);
     expect(
         world.run_until(8_000, |world| world.master(0) == Some(m)),
-        "the old master lives with all data, and nobody serves",
+        "the old master has all data, but no node serves",
     )?;
     comes_together(world)
 }
 
 // --- rule 6
 
-/// Only its replicas hear the master: they hold its lease.
+/// Only the replicas can reach the master, and they renew its lease.
 fn only_replicas_hear(world: &mut World) -> Verdict {
     let m = master(world);
     world.sentinels().for_each(|sentinel| world.part(m, sentinel));
@@ -464,7 +463,7 @@ fn older_promise(world: &mut World) -> Verdict {
 
 // --- rule 7
 
-/// All replicas have promised the next epoch to a leader that is no more.
+/// All replicas have promised the next epoch to a former leader.
 fn prepared_for_ever(world: &mut World) -> Verdict {
     let m = master(world);
     let leader = world.leader();
@@ -475,7 +474,7 @@ fn prepared_for_ever(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// A master consents, nothing comes of it for a while, then the promotion arrives.
+/// A master consents, and the promotion arrives after a delay.
 fn consent_withdrawn(world: &mut World) -> Verdict {
     let m = master(world);
     let to = replicas(world, m)[0];
@@ -493,7 +492,7 @@ fn consent_withdrawn(world: &mut World) -> Verdict {
 
 // --- rule 8
 
-/// A new master whose replica cannot follow acknowledges what only it has, and dies.
+/// A new master whose replica is unreachable acknowledges unreplicated writes, then crashes.
 fn inherited_high_water(world: &mut World) -> Verdict {
     let m = master(world);
     let nodes = replicas(world, m);
@@ -509,8 +508,8 @@ fn inherited_high_water(world: &mut World) -> Verdict {
 
 // --- rule 9
 
-/// A member of the set begins a full synchronisation, the new master dies in the middle, and the
-/// member is the only one left.
+/// An in-sync member starts a full sync, the new master crashes during it, and only that member is
+/// left.
 fn copy_dropped_first(world: &mut World) -> Verdict {
     let m = master(world);
     let nodes = replicas(world, m);
@@ -524,7 +523,7 @@ fn copy_dropped_first(world: &mut World) -> Verdict {
     world.isolate(m);
     expect(world.run_until(1_000, |world| world.is_syncing(c)), "c needs a copy")?;
     world.run_for(20);
-    expect(world.in_set(c), "c is still of the set")?;
+    expect(world.in_set(c), "c is still in the in-sync set")?;
     world.power_off(b);
     world.run_for(5_000);
     comes_together(world)
@@ -532,9 +531,10 @@ fn copy_dropped_first(world: &mut World) -> Verdict {
 
 // --- rule 10
 
-/// The master executes, freezes, another is promoted and serves; it thaws and would say OK.
+/// The master executes a command and freezes. Another is promoted and serves. The old one resumes
+/// and would reply OK.
 fn check_freeze_reply(world: &mut World) -> Verdict {
-    expect(world.run_until(2_000, World::is_between), "somebody writes")?;
+    expect(world.run_until(2_000, World::is_between), "an operation is in progress")?;
     let m = master(world);
     world.freeze(m);
     let another = |world: &World| world.master(0).is_some_and(|now| now != m);
@@ -544,8 +544,8 @@ fn check_freeze_reply(world: &mut World) -> Verdict {
     comes_together(world)
 }
 
-/// A master that hears nobody any more closes its streams, and a link, while its lease runs; to all
-/// others that looks like its end.
+/// A master that receives no traffic closes its streams and links while its lease is valid. To the
+/// others this looks like a crash.
 fn lease_outlives_stream(world: &mut World) -> Verdict {
     let m = master(world);
     for other in world.procs().filter(|&other| other != m) {

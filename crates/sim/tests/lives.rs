@@ -1,9 +1,9 @@
-//! Random lives: nothing promised is ever broken, and every rule taken away is noticed.
+//! Randomized runs: no invariant is violated, and every planted bug is detected.
 
 use slotward_failover::{Plant, plant};
 use slotward_sim::{Report, SCENARIOS, live_caught};
 
-/// Slot moves have a world, and plants, of their own.
+/// Slot moves have their own simulation and planted bugs.
 const MOVES: u32 = 11;
 
 #[test]
@@ -20,7 +20,7 @@ fn whatever_happens_one_master_at_a_time_and_it_heals() {
     assert!(least > Some(5) && all.synchronisations[0] > 100, "dull: {all:?}");
 }
 
-/// Those that no directed story is about.
+/// Covers the planted bugs that have no scripted scenario.
 #[test]
 fn seeds_find_the_other_plants() {
     let told = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.breaks == *bug);

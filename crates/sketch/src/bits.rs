@@ -1,27 +1,27 @@
-//! The bytes of a filter, in pages that copies share until one of them changes.
+//! Filter storage in copy-on-write pages.
 //!
-//! A running snapshot copies what is about to change, while the key's slot is held. Filters may have
-//! hundreds of megabytes, so a copy must cost next to nothing. Pages that were never written are all the
-//! same one: a new filter takes no memory for them, whatever its size.
+//! During a snapshot, a value is cloned before modification while its slot is locked. Filters can
+//! be hundreds of megabytes, so cloning must be cheap. All unwritten pages share one zero page, so
+//! they use no memory regardless of the filter's size.
 
 use std::sync::{Arc, LazyLock};
 
 const PAGE_SHIFT: u32 = 16;
 const PAGE_BYTES: usize = 1 << PAGE_SHIFT;
-/// What stands for all pages that were never written.
+/// The page shared by all unwritten ranges.
 static BLANK: LazyLock<Arc<[u8]>> = LazyLock::new(|| vec![0; PAGE_BYTES].into());
 
 /// A sequence of bytes. All pages but the last have [`PAGE_BYTES`].
 #[derive(Debug, Clone)]
 pub(crate) struct Bits {
     pages: Vec<Arc<[u8]>>,
-    /// How many pages of full size were written.
+    /// Number of full-size pages that have been written.
     written: usize,
     len: usize,
 }
 
 impl Bits {
-    /// So many bytes, all zero.
+    /// Creates `len` zero bytes.
     pub(crate) fn zeros(len: usize) -> Bits {
         let mut pages = vec![BLANK.clone(); len >> PAGE_SHIFT];
         if !len.is_multiple_of(PAGE_BYTES) {
@@ -40,12 +40,12 @@ impl Bits {
         bits
     }
 
-    /// How many bytes there are.
+    /// Length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// How many bytes of memory they take, if nobody shares them.
+    /// Heap usage in bytes, ignoring sharing with clones.
     pub(crate) fn heap_bytes(&self) -> usize {
         let pages = self.written * PAGE_BYTES + self.len % PAGE_BYTES;
         self.pages.capacity() * size_of::<Arc<[u8]>>() + pages
@@ -87,7 +87,7 @@ impl Bits {
         bytes
     }
 
-    /// Puts bytes where `start` says. False, with nothing changed, if they do not fit.
+    /// Writes bytes at `start`. Returns false without writing if they are out of bounds.
     pub(crate) fn write(&mut self, start: usize, mut bytes: &[u8]) -> bool {
         let end = start.checked_add(bytes.len());
         if end.is_none_or(|end| end > self.len) {

@@ -1,8 +1,8 @@
-//! Bloom filters: whether an item was added before, with a known share of false alarms.
+//! Bloom filters: set membership with a bounded false positive rate.
 //!
-//! A filter that may grow is a chain of layers. Items are looked for in all of them and added to the
-//! last. A full layer is followed by a larger one with half its share of false alarms, so that the
-//! sum over all layers stays below what was asked for.
+//! A scalable filter is a chain of layers. Lookups check all layers; inserts go to the last. A full
+//! layer is followed by a larger one with half its error rate, so the total stays below the
+//! configured rate.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -10,38 +10,39 @@ use crate::BYTES_MAX;
 use crate::bits::Bits;
 use crate::hash::{murmur32, murmur64};
 
-#[allow(clippy::approx_constant, reason = "with more digits some filters would have another hash")]
+#[allow(clippy::approx_constant, reason = "more digits would change some filters' hash count")]
 const LN_2: f64 = 0.693_147_180_559_945;
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
-/// The first layer's share of what was asked for, and each further one's of the one before it.
+/// Ratio of each layer's error rate to the previous one's, or to the configured rate for the first
+/// layer.
 const TIGHTENING: f64 = 0.5;
-/// Every layer is looked at for every item. With a growth of 1 there could be any number.
+/// Bounds the lookup cost. With a growth factor of 1 the layer count would be unbounded.
 const LAYERS_MAX: usize = 1000;
-/// The smallest share of false alarms that a double can tell needs fewer.
+/// Enough for the smallest error rate that a double can represent.
 const HASHES_MAX: u32 = 1100;
 
 const INVALID: InvalidParts = InvalidParts("a Bloom filter");
 
-/// How a filter is laid out: bits that Redis writes with it.
+/// Layout flags, as serialized by Redis.
 mod option {
-    /// Layers have as many bits as they need, not a power of two.
+    /// Layer sizes are not rounded up to a power of two.
     pub(super) const EXACT_SIZE: u32 = 1;
     /// Its size was given in bits.
     pub(super) const SIZED_IN_BITS: u32 = 2;
     /// Hashes have 64 bits.
     pub(super) const WIDE_HASHES: u32 = 4;
-    /// It does not grow.
+    /// The filter is non-scaling.
     pub(super) const FIXED: u32 = 8;
     pub(super) const ALL: u32 = EXACT_SIZE | SIZED_IN_BITS | WIDE_HASHES | FIXED;
 }
 
-/// Why an item was not added.
+/// A failed insert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BloomFull {
-    /// The filter has as many items as it was made for, and does not grow.
+    /// A non-scaling filter has reached its capacity.
     #[error("the filter is full and does not grow")]
     Fixed,
-    /// The next layer would be too large, or one too many.
+    /// Another layer would exceed the size or layer limit.
     #[error("the filter cannot grow any further")]
     TooLarge,
 }
@@ -63,13 +64,13 @@ struct Layer {
     hashes: u32,
     bits_per_item: f64,
     bits: u64,
-    /// Of a layer whose bits are a power of two, which one; otherwise 0.
+    /// log2 of the bit count for a power-of-two layer; otherwise 0.
     bits_log2: u8,
     data: Bits,
     items: u64,
 }
 
-/// What an item's places follow from.
+/// The two hashes from which an item's bit positions are derived (double hashing).
 #[derive(Clone, Copy)]
 struct ItemHash {
     start: u64,
@@ -96,7 +97,7 @@ impl Layer {
             items: 0,
         };
         if options & option::EXACT_SIZE == 0 {
-            // The power of two above what is needed; the surplus serves more items.
+            // Round up to a power of two. The extra bits increase the capacity.
             let log2 = (wanted as u64).checked_ilog2().map_or(0, |log2| log2 + 1);
             let bits = 1u64 << log2;
             layer.bits_log2 = log2 as u8;
@@ -108,11 +109,12 @@ impl Layer {
         Some(layer)
     }
 
-    /// Where the item's bits are: a byte and a mask for each.
+    /// The byte offset and mask of each of the item's bits.
     #[inline]
     fn places(&self, hash: ItemHash) -> impl Iterator<Item = (usize, u8)> + use<> {
         let bits = if self.bits_log2 == 0 { self.bits } else { 1 << self.bits_log2 };
-        // One division for all. A quotient that is made with it may be too small by one.
+        // Barrett reduction: one division for all hashes. The estimated quotient may be one too
+        // small.
         let inverse = u128::from(u64::MAX / bits);
         (0..self.hashes).map(move |index| {
             let sum = hash.start.wrapping_add(u64::from(index).wrapping_mul(hash.step));
@@ -126,12 +128,12 @@ impl Layer {
         self.places(hash).all(|(byte, mask)| self.data.get(byte) & mask != 0)
     }
 
-    /// Sets the item's bits. Whether one of them was not set.
+    /// Sets the item's bits. Returns whether any was unset.
     fn add(&mut self, hash: ItemHash) -> bool {
         const AT_ONCE: usize = 16;
         let (mut is_new, mut places) = (false, self.places(hash));
         for _ in (0..self.hashes).step_by(AT_ONCE) {
-            // All are read before one decides anything, so that their memory is fetched together.
+            // Read all bytes without branching, so that the cache misses overlap.
             let (mut missing, mut count) = ([(0, 0); AT_ONCE], 0);
             for (byte, mask) in places.by_ref().take(AT_ONCE) {
                 missing[count] = (byte, mask);
@@ -146,7 +148,7 @@ impl Layer {
         is_new
     }
 
-    /// Whether all places lie within its data, and finding them ends soon.
+    /// Whether all bit positions are in bounds and the hash count is limited.
     fn is_valid(&self) -> bool {
         let data_bits = self.data.len() as u64 * 8;
         self.error > 0.0
@@ -159,15 +161,15 @@ impl Layer {
 }
 
 impl Bloom {
-    /// An empty filter for so many items, of which so large a share may be false alarms (between 0 and
-    /// 1). It grows by this factor whenever it is full; without one it does not grow. `None` if it
-    /// would be larger than [`BYTES_MAX`].
+    /// Creates a filter for `capacity` items with false positive rate `error` (between 0 and 1).
+    /// When full, it grows by the factor `growth`, if given. Returns `None` if it would exceed
+    /// [`BYTES_MAX`].
     pub fn new(capacity: u64, error: f64, growth: Option<u32>) -> Option<Bloom> {
         let fixed = if growth.is_some() { 0 } else { option::FIXED };
         let options = option::EXACT_SIZE | option::WIDE_HASHES | fixed;
         let first_error = if growth.is_some() { error * TIGHTENING } else { error };
         let layers = vec![Layer::new(capacity, first_error, options)?];
-        // Redis writes the default also for a filter that does not grow.
+        // Redis stores the default growth factor even for a non-scaling filter.
         Some(Bloom { layers, items: 0, options, growth: growth.unwrap_or(2) })
     }
 
@@ -181,8 +183,8 @@ impl Bloom {
         }
     }
 
-    /// Names the bytes of the last layer that these items have their bits in, so that they can be fetched ahead.
-    /// Names none of a small layer, which stays in the processor's cache.
+    /// Passes these items' bytes in the last layer to `each`, for prefetching. Skips a layer small
+    /// enough to stay in the CPU cache.
     pub fn bytes_of(&self, items: &[&[u8]], mut each: impl FnMut(&u8)) {
         const SMALL_BYTES: usize = 128 << 10;
         const BYTES_OF_ITEM: usize = 16;
@@ -195,20 +197,20 @@ impl Bloom {
         }
     }
 
-    /// Whether the item was added, or seems to have been.
+    /// Whether the item may have been added.
     pub fn contains(&self, item: &[u8]) -> bool {
         let hash = self.hash(item);
         self.layers.iter().rev().any(|layer| layer.contains(hash))
     }
 
-    /// Adds an item. False if it seems to be there already.
+    /// Adds an item. Returns false if it may already be present.
     ///
     /// # Errors
-    /// When there is no room for it. Nothing is changed then.
+    /// If the filter is full. It is left unchanged.
     pub fn add(&mut self, item: &[u8]) -> Result<bool, BloomFull> {
         let hash = self.hash(item);
         let (last, older) = self.layers.split_last().expect("a filter has a layer");
-        // A layer with room finds the item itself, as it adds it.
+        // If the last layer is not full, the insert itself detects a duplicate.
         let is_full = last.items >= last.capacity;
         if is_full && last.contains(hash) || older.iter().rev().any(|layer| layer.contains(hash)) {
             return Ok(false);
@@ -235,22 +237,22 @@ impl Bloom {
         layer.filter(|layer| bytes + layer.data.len() <= BYTES_MAX).ok_or(BloomFull::TooLarge)
     }
 
-    /// How many items were added.
+    /// Number of items added.
     pub fn items(&self) -> u64 {
         self.items
     }
 
-    /// For how many items there is room before it grows.
+    /// Total capacity of the current layers.
     pub fn capacity(&self) -> u64 {
         self.layers.iter().fold(0, |sum, layer| layer.capacity.saturating_add(sum))
     }
 
-    /// How many layers there are.
+    /// Number of layers.
     pub fn layers(&self) -> usize {
         self.layers.len()
     }
 
-    /// The factor by which it grows, if it does.
+    /// The growth factor, or `None` for a non-scaling filter.
     pub fn growth(&self) -> Option<u32> {
         (self.options & option::FIXED == 0).then_some(self.growth)
     }
@@ -262,7 +264,7 @@ impl Bloom {
         OF_FILTER + self.layers.len() * OF_LAYER + self.data_bytes()
     }
 
-    /// What `BF.DEBUG` tells of each layer.
+    /// Per-layer statistics for `BF.DEBUG`.
     pub fn describe_layers(&self) -> impl ExactSizeIterator<Item = BloomLayer> {
         let hash_bits = if self.options & option::WIDE_HASHES != 0 { 64 } else { 32 };
         self.layers.iter().map(move |layer| BloomLayer {
@@ -294,7 +296,7 @@ impl Bloom {
     }
 }
 
-/// Facts about a layer.
+/// Layer statistics.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[allow(missing_docs)]
 pub struct BloomLayer {
@@ -307,10 +309,10 @@ pub struct BloomLayer {
     pub error: f64,
 }
 
-// --- as parts of a dump
+// --- RDB serialization
 
 impl Bloom {
-    /// The version of what [`Bloom::save`] writes.
+    /// The encoding version written by [`Bloom::save`].
     pub(crate) const VERSION: u64 = 4;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
@@ -359,23 +361,23 @@ impl Bloom {
     }
 }
 
-// --- in chunks
+// --- SCANDUMP and LOADCHUNK
 
-/// Why a chunk was not taken.
+/// A rejected `BF.LOADCHUNK` chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadBloomChunk {
-    /// It is none.
-    #[error("this is no chunk of a filter")]
+    /// The chunk is malformed.
+    #[error("invalid filter chunk")]
     Invalid,
-    /// It begins behind the end of the filter.
-    #[error("the chunk begins behind the end of the filter")]
+    /// The chunk starts past the end of the filter.
+    #[error("the chunk starts past the end of the filter")]
     NoSuchPlace,
-    /// It ends behind the end of its layer.
+    /// The chunk extends past the end of its layer.
     #[error("the chunk is longer than the rest of its layer")]
     TooLong,
 }
 
-/// Takes fields of fixed width from the front of a header.
+/// Reads fixed-width fields from a header.
 pub(crate) struct Fields<'b>(pub(crate) &'b [u8]);
 
 impl Fields<'_> {
@@ -390,7 +392,7 @@ impl Fields<'_> {
     }
 }
 
-/// Where in data that lies in several pieces a position is: the piece, and the offset in it.
+/// Maps an offset in concatenated segments to a segment index and an offset within it.
 pub(crate) fn locate(pieces: impl Iterator<Item = usize>, at: u64) -> Option<(usize, usize)> {
     let mut at = usize::try_from(at).ok()?;
     for (index, len) in pieces.enumerate() {
@@ -403,7 +405,7 @@ pub(crate) fn locate(pieces: impl Iterator<Item = usize>, at: u64) -> Option<(us
 }
 
 impl Bloom {
-    /// The first chunk of the filter: all but its bits.
+    /// The first dump chunk: all metadata, without the bit arrays.
     ///
     /// ```text
     /// items 8  layers 4  options 4  growth 4
@@ -428,8 +430,8 @@ impl Bloom {
         header
     }
 
-    /// The filter that a header describes, without any item's bits. `None` if it is no header, or that
-    /// of a filter larger than [`BYTES_MAX`].
+    /// Creates a filter with zeroed bits from a header. Returns `None` if the header is invalid or
+    /// the filter would exceed [`BYTES_MAX`].
     pub fn from_header(header: &[u8]) -> Option<Bloom> {
         const LAYER_BYTES: usize = 53;
         let mut fields = Fields(header);
@@ -464,8 +466,8 @@ impl Bloom {
         (items_of_layers == Some(items) && bloom.is_valid()).then_some(bloom)
     }
 
-    /// At most `len` bytes of the filter's bits from `position` on, which counts from 1; and the
-    /// position behind them. `None` at the end.
+    /// Returns up to `len` bytes from the one-based `position`, and the next position. Returns
+    /// `None` at the end.
     pub fn chunk(&self, position: u64, len: usize) -> Option<(Vec<u8>, u64)> {
         let pieces = self.layers.iter().map(|layer| layer.data.len());
         let (layer, at) = locate(pieces, position.checked_sub(1)?)?;
@@ -474,10 +476,10 @@ impl Bloom {
         Some((chunk, next))
     }
 
-    /// Puts a chunk back that [`Bloom::chunk`] gave with this end.
+    /// Restores a chunk, given the end position that [`Bloom::chunk`] returned with it.
     ///
     /// # Errors
-    /// When it does not fit there. Nothing is changed then.
+    /// If the chunk is out of bounds. The filter is left unchanged.
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> Result<(), BadBloomChunk> {
         let start = end.checked_sub(chunk.len() as u64).filter(|_| end > 0);
         let start = start.ok_or(BadBloomChunk::Invalid)?;

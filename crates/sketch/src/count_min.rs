@@ -1,6 +1,7 @@
-//! Count-min sketches: how often each item was counted, never too low, and mostly not much too high.
+//! Count-min sketches: frequency estimates that never undercount and rarely overcount by much.
 //!
-//! Each row has a counter for an item, which it shares with others. The lowest of them is the answer.
+//! Each row hashes an item to a counter shared with other items. The estimate is the minimum of
+//! these.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -9,7 +10,7 @@ use crate::hash::places;
 
 const INVALID: InvalidParts = InvalidParts("a count-min sketch");
 
-/// The sums of sketches would be negative, or larger than a counter holds.
+/// A merged counter would be negative or overflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the sum of the sketches does not fit")]
 pub struct CountOverflow;
@@ -19,9 +20,9 @@ pub struct CountOverflow;
 pub struct CountMin {
     width: usize,
     depth: usize,
-    /// The sum of all that was counted.
+    /// The sum of all increments.
     total: u64,
-    /// Row after row.
+    /// In row-major order.
     counters: Vec<u32>,
 }
 
@@ -34,21 +35,21 @@ impl CountMin {
         Some(CountMin { width, depth, total: 0, counters: vec![0; len] })
     }
 
-    /// How many counters a sketch of this size has, if it is one.
+    /// The number of counters, or `None` if the dimensions are invalid.
     fn len(width: u64, depth: u64) -> Option<usize> {
         let len = usize::try_from(width.checked_mul(depth)?).ok()?;
         (len > 0 && len <= BYTES_MAX / size_of::<u32>()).then_some(len)
     }
 
-    /// Width and depth of a sketch that with this probability of failure counts at most this share of
-    /// the total too much; both between 0 and 1.
+    /// The width and depth for an overestimate of at most `error` times the total, except with
+    /// probability `failure`. Both are between 0 and 1.
     pub fn size_for(error: f64, failure: f64) -> (u64, u64) {
         // Redis computes the depth in 32 bits.
         let depth = (failure as f32).log10() / 0.5f32.log10();
         ((2.0 / error).ceil() as u64, f64::from(depth).ceil() as u64)
     }
 
-    /// Counts an item so many times more. How often it was counted then; `u32::MAX` is that or more.
+    /// Increments an item's count and returns the new estimate, saturating at `u32::MAX`.
     pub fn add(&mut self, item: &[u8], times: u64) -> u32 {
         let more = u32::try_from(times).unwrap_or(u32::MAX);
         let mut lowest = u32::MAX;
@@ -61,22 +62,22 @@ impl CountMin {
         lowest
     }
 
-    /// How often an item was counted.
+    /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u32 {
         places(item, self.depth, self.width).map(|at| self.counters[at]).min().unwrap_or(0)
     }
 
-    /// Counters in a row.
+    /// Number of counters per row.
     pub fn width(&self) -> u64 {
         self.width as u64
     }
 
-    /// Rows.
+    /// Number of rows.
     pub fn depth(&self) -> u64 {
         self.depth as u64
     }
 
-    /// The sum of all that was counted.
+    /// The sum of all increments.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -87,17 +88,17 @@ impl CountMin {
 }
 
 impl CountMin {
-    /// The sum of sketches of one size, each taken so many times.
+    /// The weighted sum of sketches with equal dimensions.
     ///
     /// # Errors
-    /// When a sum is negative or larger than a counter holds.
+    /// If a counter would be negative or overflow.
     ///
     /// # Panics
-    /// When there are none, or their sizes differ.
+    /// If `parts` is empty or the dimensions differ.
     pub fn sum(parts: &[(&CountMin, i64)]) -> Result<CountMin, CountOverflow> {
         let CountMin { width, depth, .. } = *parts[0].0;
         let same_size = |(part, _): &(&CountMin, i64)| (part.width, part.depth) == (width, depth);
-        assert!(parts.iter().all(same_size), "sketches of one size are added");
+        assert!(parts.iter().all(same_size), "sketches must have equal dimensions");
         let sum = |count: &dyn Fn(&CountMin) -> i64| {
             let mut parts = parts.iter().map(|(part, weight)| count(part).checked_mul(*weight));
             let sum = parts.try_fold(0i64, |sum, part| sum.checked_add(part?));
@@ -112,10 +113,10 @@ impl CountMin {
     }
 }
 
-// --- as parts of a dump
+// --- RDB serialization
 
 impl CountMin {
-    /// The version of what [`CountMin::save`] writes.
+    /// The encoding version written by [`CountMin::save`].
     pub(crate) const VERSION: u64 = 0;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
@@ -156,7 +157,7 @@ mod tests {
 
     #[test]
     fn sizes_follow_from_probabilities() {
-        // As Redis Stack 7.4.1 has them.
+        // Expected values are from Redis Stack 7.4.1.
         for (error, failure, want) in
             [(0.001, 0.01, (2000, 7)), (0.1, 0.5, (20, 1)), (0.3, 0.999, (7, 1))]
         {

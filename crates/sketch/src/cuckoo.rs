@@ -1,8 +1,8 @@
 //! Cuckoo filters: like Bloom filters, but items can be counted and removed.
 //!
-//! An item is kept as a fingerprint of one byte in one of two buckets. If both are full, a fingerprint
-//! makes room by moving to its other bucket, and so on. If that does not help within some moves, the
-//! filter gets another layer. 0 stands for an empty place.
+//! An item is stored as a one-byte fingerprint in one of two buckets. If both are full,
+//! fingerprints are evicted to their alternate buckets in turn. If that fails within the move
+//! limit, a layer is added. 0 marks an empty entry.
 
 use std::ops::Range;
 
@@ -16,20 +16,20 @@ use crate::hash::murmur64;
 const INVALID: InvalidParts = InvalidParts("a cuckoo filter");
 const LAYERS_MAX: usize = u16::MAX as usize;
 
-/// How a filter is made.
+/// Cuckoo filter parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CuckooShape {
-    /// For how many items there shall be room at first.
+    /// Initial capacity in items.
     pub capacity: u64,
-    /// Places in a bucket.
+    /// Entries per bucket.
     pub bucket_size: u8,
-    /// How many fingerprints may move for a new one.
+    /// Maximum number of evictions per insert.
     pub moves_max: u16,
-    /// How much larger each further layer is than the one before it; 0 if there shall be none.
+    /// Growth factor between layers. 0 disables growth.
     pub growth: u16,
 }
 
-/// There is no room for an item, and no further layer may be made.
+/// The filter is full and cannot grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the filter is full")]
 pub struct CuckooFull;
@@ -55,14 +55,14 @@ struct Layer {
     data: Bits,
 }
 
-/// An item's fingerprint with its two places, before they are cut to a layer's size.
+/// An item's fingerprint and its two bucket hashes, before reduction to a layer's size.
 #[derive(Clone, Copy)]
 struct Print {
     byte: u8,
     places: [u64; 2],
 }
 
-/// The other place of a fingerprint. Its other place is this one again.
+/// A fingerprint's alternate bucket hash. The mapping is its own inverse.
 fn other_place(byte: u8, place: u64) -> u64 {
     place ^ (u64::from(byte) * 0x5bd1_e995)
 }
@@ -85,14 +85,14 @@ impl Layer {
         Some(Layer { buckets, bucket_size, data: Bits::zeros(bytes) })
     }
 
-    /// The places of a bucket.
+    /// The byte range of a bucket.
     fn bucket(&self, place: u64) -> Range<usize> {
         let size = usize::from(self.bucket_size);
         let start = (place % self.buckets) as usize * size;
         start..start + size
     }
 
-    /// Puts `new` where a byte `old` is in one of these buckets.
+    /// Replaces one occurrence of `old` with `new` in these buckets.
     fn replace(&mut self, places: &[u64], old: u8, new: u8) -> bool {
         let mut all = places.iter().flat_map(|place| self.bucket(*place));
         let found = all.find(|at| self.data.get(*at) == old);
@@ -104,7 +104,7 @@ impl Layer {
         all.filter(|at| self.data.get(*at) == print.byte).count() as u64
     }
 
-    /// Puts a fingerprint in the place of another, which is returned.
+    /// Replaces a fingerprint and returns the old one.
     fn swap(&mut self, place: u64, index: usize, byte: u8) -> u8 {
         let at = self.bucket(place).start + index;
         let old = self.data.get(at);
@@ -112,8 +112,8 @@ impl Layer {
         old
     }
 
-    /// Makes room by moving fingerprints to their other buckets. False, with all where it was, if so
-    /// many moves are not enough.
+    /// Inserts by evicting fingerprints to their alternate buckets. Rolls back and returns false
+    /// after `moves_max` moves.
     fn add_by_moving(&mut self, print: Print, moves_max: u16) -> bool {
         let bucket_size = usize::from(self.bucket_size);
         let mut byte = print.byte;
@@ -167,22 +167,22 @@ impl Cuckoo {
         Ok(())
     }
 
-    /// How often the item was added and not removed, or seems so.
+    /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u64 {
         let print = Print::of(item);
         self.layers.iter().map(|layer| layer.count(print)).sum()
     }
 
-    /// Whether the item is there, or seems to be.
+    /// Whether the item may be present.
     pub fn contains(&self, item: &[u8]) -> bool {
         let print = Print::of(item);
         self.layers.iter().any(|layer| layer.count(print) > 0)
     }
 
-    /// Adds an item once more.
+    /// Adds one occurrence of an item.
     ///
     /// # Errors
-    /// When there is no room for it. Nothing is changed then.
+    /// If the filter is full. It is left unchanged.
     pub fn add(&mut self, item: &[u8]) -> Result<(), CuckooFull> {
         let print = Print::of(item);
         loop {
@@ -203,7 +203,7 @@ impl Cuckoo {
         }
     }
 
-    /// Removes an item once. False if it is not there.
+    /// Removes one occurrence of an item. Returns false if it is absent.
     pub fn remove(&mut self, item: &[u8]) -> bool {
         let print = Print::of(item);
         let mut layers = self.layers.iter_mut().rev();
@@ -212,15 +212,15 @@ impl Cuckoo {
         }
         self.items = self.items.saturating_sub(1);
         self.removed += 1;
-        // So seldom that what it costs is spread over many removals.
+        // The threshold amortizes compaction over many removals.
         if self.layers.len() > 1 && self.removed as f64 > self.items as f64 * 0.1 {
             self.compact(false);
         }
         true
     }
 
-    /// Moves items to older layers and drops the last layers if they become empty. With `all`, also
-    /// goes on to older layers when a layer keeps some.
+    /// Moves items to older layers and drops trailing layers that become empty. With `all`,
+    /// continues past a layer that cannot be emptied.
     pub fn compact(&mut self, all: bool) {
         for index in (1..self.layers.len()).rev() {
             let is_emptied = self.compact_layer(index);
@@ -234,7 +234,7 @@ impl Cuckoo {
         self.removed = 0;
     }
 
-    /// Whether all items of the layer found places in older ones.
+    /// Returns whether all of the layer's items moved to older layers.
     fn compact_layer(&mut self, index: usize) -> bool {
         let (older, rest) = self.layers.split_at_mut(index);
         let layer = &mut rest[0];
@@ -245,7 +245,7 @@ impl Cuckoo {
             if byte == 0 {
                 continue;
             }
-            // Older layers are not larger, so the bucket tells enough of the item's place.
+            // Older layers are no larger, so the bucket index has enough bits of the hash.
             let print = Print::at(byte, (at / bucket_size) as u64);
             if older.iter_mut().any(|layer| layer.replace(&print.places, 0, print.byte)) {
                 layer.data.set(at, 0);
@@ -256,37 +256,37 @@ impl Cuckoo {
         is_emptied
     }
 
-    /// How many items there are.
+    /// Number of items.
     pub fn items(&self) -> u64 {
         self.items
     }
 
-    /// How many were removed since the layers were last compacted.
+    /// Number of removals since the last compaction.
     pub fn removed(&self) -> u64 {
         self.removed
     }
 
-    /// How many buckets the first layer has.
+    /// Number of buckets in the first layer.
     pub fn buckets(&self) -> u64 {
         self.buckets
     }
 
-    /// Places in a bucket.
+    /// Entries per bucket.
     pub fn bucket_size(&self) -> u8 {
         self.bucket_size
     }
 
-    /// How many fingerprints may move for a new one.
+    /// Maximum number of evictions per insert.
     pub fn moves_max(&self) -> u16 {
         self.moves_max
     }
 
-    /// How much larger each further layer is than the one before it; 0 if it does not grow.
+    /// Growth factor between layers, or 0 if growth is disabled.
     pub fn growth(&self) -> u16 {
         self.growth
     }
 
-    /// How many layers there are.
+    /// Number of layers.
     pub fn layers(&self) -> usize {
         self.layers.len()
     }
@@ -308,10 +308,10 @@ impl Cuckoo {
     }
 }
 
-// --- as parts of a dump, and in chunks
+// --- RDB serialization, SCANDUMP and LOADCHUNK
 
 impl Cuckoo {
-    /// The version of what [`Cuckoo::save`] writes.
+    /// The encoding version written by [`Cuckoo::save`].
     pub(crate) const VERSION: u64 = 4;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
@@ -366,7 +366,7 @@ impl Cuckoo {
         self.buckets.is_power_of_two() && self.bucket_size > 0 && self.moves_max > 0
     }
 
-    /// The first chunk of the filter: all but its fingerprints.
+    /// The first dump chunk: all metadata, without the fingerprints.
     ///
     /// ```text
     /// items 8  buckets 8  removed 8  layers 8  bucket size 2  moves 2  growth 2
@@ -382,11 +382,11 @@ impl Cuckoo {
         header
     }
 
-    /// How many bytes a header has.
+    /// Header size in bytes.
     pub const HEADER_BYTES: usize = 38;
 
-    /// The filter that a header describes, without any item's fingerprint. `None` if it is no header,
-    /// or that of a filter larger than [`BYTES_MAX`].
+    /// Creates a filter with empty buckets from a header. Returns `None` if the header is invalid
+    /// or the filter would exceed [`BYTES_MAX`].
     pub fn from_header(header: &[u8]) -> Option<Cuckoo> {
         let mut fields = Fields(header);
         let (items, buckets) = (fields.u64()?, fields.u64()?);
@@ -404,7 +404,7 @@ impl Cuckoo {
         if !fields.0.is_empty() || !filter.has_valid_shape() || layers == 0 {
             return None;
         }
-        // Without growth there is only one.
+        // A filter without growth has exactly one layer.
         if layers > LAYERS_MAX as u64 || layers > 1 && filter.growth == 0 {
             return None;
         }
@@ -414,8 +414,8 @@ impl Cuckoo {
         Some(filter)
     }
 
-    /// At most `len` bytes of the filter's fingerprints from `position` on, which counts from 1; and the
-    /// position behind them. `None` at the end.
+    /// Returns up to `len` bytes from the one-based `position`, and the next position. Returns
+    /// `None` at the end.
     pub fn chunk(&self, position: u64, len: usize) -> Option<(Vec<u8>, u64)> {
         let pieces = self.layers.iter().map(|layer| layer.data.len());
         let (layer, at) = locate(pieces, position.checked_sub(1)?)?;
@@ -424,8 +424,8 @@ impl Cuckoo {
         Some((chunk, next))
     }
 
-    /// Puts a chunk back that [`Cuckoo::chunk`] gave with this end. False, with nothing changed, if it does
-    /// not fit there.
+    /// Restores a chunk, given the end position that [`Cuckoo::chunk`] returned with it. Returns
+    /// false without writing if it is out of bounds.
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> bool {
         let start = end.checked_sub(1).and_then(|end| end.checked_sub(chunk.len() as u64));
         let pieces = self.layers.iter().map(|layer| layer.data.len());

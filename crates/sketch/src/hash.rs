@@ -1,6 +1,6 @@
-//! MurmurHash 2, by which Redis finds places in its sketches.
+//! MurmurHash2, as used by Redis's sketches.
 
-/// 64 bits (the variant called 64A).
+/// MurmurHash64A.
 #[inline]
 pub fn murmur64(bytes: &[u8], seed: u64) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
@@ -21,12 +21,12 @@ pub fn murmur64(bytes: &[u8], seed: u64) -> u64 {
     hash ^ hash >> SHIFT
 }
 
-/// 32 bits.
+/// 32-bit MurmurHash2.
 pub(crate) fn murmur32(bytes: &[u8], seed: u32) -> u32 {
     murmur32_each(bytes, [seed])[0]
 }
 
-/// The same for several seeds. Most of the work is common to all.
+/// Hashes with several seeds at once, sharing most of the work.
 #[inline]
 fn murmur32_each<const N: usize>(bytes: &[u8], seeds: [u32; N]) -> [u32; N] {
     const FACTOR: u32 = 0x5bd1_e995;
@@ -47,7 +47,7 @@ fn murmur32_each<const N: usize>(bytes: &[u8], seeds: [u32; N]) -> [u32; N] {
     })
 }
 
-/// The item's place in each of `depth` rows of `width` places, which lie one behind the other. A row's number is its
+/// The item's index in each row of a row-major `depth` × `width` table. The row number is the hash
 /// seed.
 #[inline]
 pub(crate) fn places(item: &[u8], depth: usize, width: usize) -> impl Iterator<Item = usize> {

@@ -1,12 +1,12 @@
-//! Sketches: small answers about many items, within known errors.
+//! Probabilistic data structures: compact summaries with bounded error.
 //!
-//! Owns Bloom and cuckoo filters, count-min and top-k sketches and t-digests, as Redis's module `bf` has
-//! them: the same hashes, the same bytes, so that dumps and chunks can be exchanged with it. Knows
-//! neither commands nor keys.
+//! Implements Bloom and cuckoo filters, count-min and top-k sketches, and t-digests. Hashes and
+//! encodings match Redis's `bf` module, so dumps and chunks are interchangeable. The crate is
+//! independent of commands and keys.
 //!
-//! **Invariants:** the same operations make the same sketch, on a replica as on its master. A sketch is
-//! never larger than [`BYTES_MAX`]; what would be is refused before memory is reserved. What comes from
-//! outside is checked before it becomes a sketch.
+//! **Invariants:** operations are deterministic, so a replica's sketch equals its master's. A
+//! sketch never exceeds [`BYTES_MAX`], which is checked before allocating. External data is
+//! validated on load.
 
 mod bits;
 mod bloom;
@@ -24,19 +24,19 @@ use slotward_types::{ReadParts, WriteParts};
 pub use t_digest::{COMPRESSION_MAX, Summary, TDigest, WeightOverflow};
 pub use top_k::TopK;
 
-/// The most bytes that a sketch has. A dump of it is as long as the longest string, at most.
+/// Maximum sketch size. Keeps a dump within the maximum string length.
 pub const BYTES_MAX: usize = 511 << 20;
 
 /// A sketch of any kind.
 #[derive(Debug, Clone)]
 pub enum Sketch {
-    /// Whether an item was added.
+    /// Set membership.
     Bloom(Bloom),
-    /// Whether an item was added and not removed.
+    /// Set membership with deletion.
     Cuckoo(Cuckoo),
-    /// How often an item was counted.
+    /// Item frequencies.
     CountMin(CountMin),
-    /// Which items were counted most.
+    /// The most frequent items.
     TopK(TopK),
     /// Quantiles of numbers.
     TDigest(TDigest),
@@ -73,7 +73,7 @@ impl SketchKind {
         }
     }
 
-    /// The version of the form in which it is written.
+    /// The encoding version used for writing.
     pub const fn version(self) -> u64 {
         match self {
             SketchKind::Bloom => Bloom::VERSION,
@@ -102,7 +102,7 @@ impl Sketch {
         }
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Sketch::Bloom(bloom) => bloom.heap_bytes(),
@@ -113,7 +113,7 @@ impl Sketch {
         }
     }
 
-    /// Writes it as Redis's module does, in the newest version of its form.
+    /// Serializes the sketch in the newest encoding of Redis's module.
     pub fn save(&self, out: &mut impl WriteParts) {
         match self {
             Sketch::Bloom(bloom) => bloom.save(out),
@@ -124,11 +124,10 @@ impl Sketch {
         }
     }
 
-    /// Reads what was written in this version of the form, which is not newer than
-    /// [`SketchKind::version`].
+    /// Deserializes a sketch. `version` must not exceed [`SketchKind::version`].
     ///
     /// # Errors
-    /// When these are not the parts of such a sketch.
+    /// If the payload is not a valid sketch of this kind.
     pub fn load<R: ReadParts>(
         kind: SketchKind,
         version: u64,
@@ -144,11 +143,11 @@ impl Sketch {
     }
 }
 
-/// One kind of sketch, as a type.
+/// A concrete sketch type.
 pub trait SketchType: Into<Sketch> {
-    /// The sketch, if it is of this kind.
+    /// Downcasts a sketch to this type.
     fn of(sketch: &Sketch) -> Option<&Self>;
-    /// The same, to change it.
+    /// Downcasts a sketch to this type, mutably.
     fn of_mut(sketch: &mut Sketch) -> Option<&mut Self>;
 }
 

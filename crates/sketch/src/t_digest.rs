@@ -1,12 +1,12 @@
-//! t-digests: quantiles of numbers without keeping them all.
+//! t-digests: streaming quantile estimation.
 //!
-//! Numbers are kept as centroids: a mean, and how many there are of it. When the room for them is used
-//! up, neighbours are merged, more of them in the middle than at both ends, where quantiles are asked
-//! for most.
+//! Observations are stored as centroids, each a mean and a weight. When the buffer is full,
+//! neighbours are merged, more aggressively in the middle than at the tails, where accuracy matters
+//! most.
 //!
-//! **Invariant:** only adding merges for good, and only when the room is used up. Reading works on a
-//! copy, so a master that is read and a replica that is not stay the same. What a digest becomes does
-//! not depend on the order of its centroids, which a dump does not keep.
+//! **Invariant:** only writes merge the stored centroids. Reads work on a copy, so they cannot make
+//! a master diverge from its replicas. The result does not depend on centroid order, which a dump
+//! does not preserve.
 
 use std::f64::consts::PI;
 
@@ -14,7 +14,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 const INVALID: InvalidParts = InvalidParts("a t-digest");
 
-/// Reading sorts and merges all centroids, at most 6 times as many as this.
+/// Bounds the cost of a read, which sorts and merges up to six times this many centroids.
 pub const COMPRESSION_MAX: u64 = 100_000;
 
 /// Redis's format stores merged centroids only, so a dump lists all as merged. The count and weight of those that are not
@@ -23,9 +23,9 @@ const WEIGHT_BITS: u32 = 41;
 const WEIGHT_MASK: u64 = (1 << WEIGHT_BITS) - 1;
 const _: () = assert!((6 * COMPRESSION_MAX + 10) << WEIGHT_BITS < 1e-150_f64.to_bits());
 
-/// More numbers were added than can be counted.
+/// The total weight would overflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("there are too many numbers to be counted")]
+#[error("the total weight would overflow")]
 pub struct WeightOverflow;
 
 /// A t-digest.
@@ -35,11 +35,11 @@ pub struct TDigest {
     min: f64,
     max: f64,
     centroids: Vec<Centroid>,
-    /// How many centroids the last merge left, and their weight.
+    /// The centroid count and total weight after the last merge.
     merged: usize,
     merged_weight: i64,
     merges: u64,
-    /// How many numbers were added.
+    /// Number of observations.
     weight: i64,
 }
 
@@ -53,12 +53,12 @@ fn total(centroids: &[Centroid]) -> i64 {
     centroids.iter().fold(0, |sum, centroid| sum + centroid.weight)
 }
 
-/// Puts centroids in an order that does not depend on the one they had.
+/// Sorts centroids into a canonical order.
 fn sort(centroids: &mut [Centroid]) {
     centroids.sort_unstable_by(|a, b| a.mean.total_cmp(&b.mean).then(a.weight.cmp(&b.weight)));
 }
 
-/// Sorts centroids and merges neighbours, as the compression allows it.
+/// Sorts centroids and merges neighbours within the compression's size bound.
 fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
     sort(centroids);
     let total = total(centroids) as f64;
@@ -71,7 +71,7 @@ fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
         let next = centroids[index];
         let merged = &mut centroids[last];
         let weight = merged.weight as f64 + next.weight as f64;
-        // How much may be merged depends on how far from the ends it begins and ends.
+        // The size bound depends on the quantiles at both edges of the merged centroid.
         let room = |quantile: f64| quantile * (1.0 - quantile);
         let (start, end) = (before / total, (before + weight) / total);
         let proposed = weight * normalizer;
@@ -90,8 +90,8 @@ fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
 }
 
 impl TDigest {
-    /// An empty digest. The higher the compression, the more exact it is, and the larger. `None` if it is
-    /// 0 or above [`COMPRESSION_MAX`].
+    /// Creates an empty digest. Higher compression is more accurate and uses more memory. Returns
+    /// `None` if it is 0 or above [`COMPRESSION_MAX`].
     pub fn new(compression: u64) -> Option<TDigest> {
         (1..=COMPRESSION_MAX).contains(&compression).then_some(TDigest {
             compression,
@@ -105,7 +105,7 @@ impl TDigest {
         })
     }
 
-    /// For how many centroids there is room.
+    /// Maximum number of centroids.
     pub fn capacity(&self) -> usize {
         6 * self.compression as usize + 10
     }
@@ -113,9 +113,9 @@ impl TDigest {
     /// Adds a finite number.
     ///
     /// # Errors
-    /// When it cannot be counted.
+    /// If the total weight would overflow.
     pub fn add(&mut self, number: f64) -> Result<(), WeightOverflow> {
-        // There is one zero: which of two was first must not matter.
+        // Normalize negative zero so that insertion order does not matter.
         self.add_weighted(Centroid { mean: number + 0.0, weight: 1 })
     }
 
@@ -137,10 +137,10 @@ impl TDigest {
         self.merges += 1;
     }
 
-    /// Adds all that another has.
+    /// Merges another digest into this one.
     ///
     /// # Errors
-    /// When it cannot be counted. Nothing is changed then.
+    /// If the total weight would overflow. The digest is left unchanged.
     pub fn add_all(&mut self, other: &TDigest) -> Result<(), WeightOverflow> {
         self.weight.checked_add(other.weight).ok_or(WeightOverflow)?;
         if self.merged < self.centroids.len() {
@@ -153,32 +153,32 @@ impl TDigest {
         centroids.into_iter().try_for_each(|centroid| self.add_weighted(centroid))
     }
 
-    /// Forgets all numbers.
+    /// Removes all observations.
     pub fn clear(&mut self) {
         *self = TDigest::new(self.compression).expect("the compression was valid");
     }
 
-    /// How exact it is.
+    /// The compression parameter.
     pub fn compression(&self) -> u64 {
         self.compression
     }
 
-    /// How many numbers were added.
+    /// Number of observations.
     pub fn weight(&self) -> i64 {
         self.weight
     }
 
-    /// Centroids that were merged, and those that came since.
+    /// The numbers of merged and unmerged centroids.
     pub fn centroid_counts(&self) -> (usize, usize) {
         (self.merged, self.centroids.len() - self.merged)
     }
 
-    /// How many numbers stand behind the centroids that were merged, and behind those that came since.
+    /// The total weights of the merged and unmerged centroids.
     pub fn weights(&self) -> (i64, i64) {
         (self.merged_weight, self.weight - self.merged_weight)
     }
 
-    /// How often centroids were merged.
+    /// Number of merge passes so far.
     pub fn merges(&self) -> u64 {
         self.merges
     }
@@ -188,7 +188,7 @@ impl TDigest {
         (!self.centroids.is_empty()).then_some((self.min, self.max))
     }
 
-    /// The digest to be asked for quantiles.
+    /// Returns a merged copy for queries.
     pub fn summary(&self) -> Summary {
         let mut centroids = self.centroids.clone();
         if self.merged < centroids.len() {
@@ -202,17 +202,17 @@ impl TDigest {
     }
 }
 
-/// What a digest says about the numbers that were added to it, at one moment.
+/// A merged, read-only snapshot of a digest.
 #[derive(Debug)]
 pub struct Summary {
-    /// In the order of their means.
+    /// Sorted by mean.
     centroids: Vec<Centroid>,
     weight: f64,
     min: f64,
     max: f64,
 }
 
-/// A mean of two means that lies between them, whatever the rounding.
+/// A weighted mean, clamped to its inputs to guard against rounding.
 fn weighted_mean(a: f64, weight_a: f64, b: f64, weight_b: f64) -> f64 {
     let mean = (a * weight_a + b * weight_b) / (weight_a + weight_b);
     mean.min(a.max(b)).max(a.min(b))
@@ -224,13 +224,12 @@ impl Summary {
         (!self.centroids.is_empty()).then_some((self.min, self.max))
     }
 
-    /// How many numbers there are.
+    /// Number of observations.
     pub fn weight(&self) -> f64 {
         self.weight
     }
 
-    /// Which share of the numbers is below this one, those equal to it counted by half. NaN if there are
-    /// no numbers.
+    /// The fraction of observations below `number`, counting equal ones as half. NaN if empty.
     pub fn share_below(&self, number: f64) -> f64 {
         let (Some(first), Some(last)) = (self.centroids.first(), self.centroids.last()) else {
             return f64::NAN;
@@ -244,8 +243,8 @@ impl Summary {
         if self.centroids.len() == 1 {
             return 0.5;
         }
-        // Beyond the outermost centroids there is one number at the end, and half of the centroid's
-        // others between the two.
+        // In each tail, one observation lies at the extreme, and the rest of the outer half of the
+        // centroid is interpolated.
         let tail = |from_end: f64, width: f64, weight: i64| match from_end {
             0.0 => 0.5,
             _ => 1.0 + from_end / width * (weight as f64 / 2.0 - 1.0),
@@ -272,7 +271,7 @@ impl Summary {
         let [left, right] = [self.centroids[at - 1], self.centroids[at]];
         let before = before - left.weight as f64;
         let (left_weight, right_weight) = (left.weight as f64, right.weight as f64);
-        // A single number lies wholly at its mean, so nothing of it is in between.
+        // A singleton lies exactly at its mean and is not interpolated.
         let (left_single, right_single) = match (left.weight, right.weight) {
             (1, 1) => return (before + 1.0) / self.weight,
             (1, _) => (0.5, 0.0),
@@ -284,7 +283,7 @@ impl Summary {
         (before + left_weight / 2.0 + left_single + share) / self.weight
     }
 
-    /// The number below which this share of the numbers is, from 0 to 1. NaN if there are no numbers.
+    /// The value at a quantile from 0 to 1. NaN if empty.
     pub fn quantile(&self, share: f64) -> f64 {
         let (Some(first), Some(last)) = (self.centroids.first(), self.centroids.last()) else {
             return f64::NAN;
@@ -316,7 +315,7 @@ impl Summary {
                 continue;
             }
             let (from_left, from_right) = (index - before, before + between - index);
-            // A single number reaches half a place to each side.
+            // A singleton covers half a rank on each side.
             if left.weight == 1 && from_left < 0.5 {
                 return left.mean;
             }
@@ -357,13 +356,13 @@ impl Summary {
     }
 }
 
-// --- as parts of a dump
+// --- RDB serialization
 
 impl TDigest {
-    /// The version of what [`TDigest::save`] writes.
+    /// The encoding version written by [`TDigest::save`].
     pub(crate) const VERSION: u64 = 0;
 
-    /// Writes all centroids as merged ones, which they may be: Redis drops others.
+    /// Writes all centroids as merged. That is valid, and Redis would drop unmerged ones.
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
         let mut centroids = self.centroids.clone();
         sort(&mut centroids);
@@ -397,10 +396,11 @@ impl TDigest {
             digest.centroids.push(Centroid { mean: input.double()? + 0.0, weight: 0 });
         }
         for centroid in &mut digest.centroids {
-            // What is larger does not fit, and NaN becomes 0.
+            // The cast saturates, and NaN becomes 0.
             centroid.weight = input.double()? as i64;
         }
-        // Up to version 2.8 of its module, Redis does not write a single number. It is the smallest.
+        // Up to module version 2.8, Redis omits the centroid of a lone observation. Recover it from
+        // the minimum.
         if (merged, unmerged) == (0, 1) && min == max {
             digest.centroids.push(Centroid { mean: min, weight: 1 });
         }

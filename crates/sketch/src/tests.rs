@@ -1,4 +1,4 @@
-//! Known answers of Redis Stack 7.4.1, and what strangers may send.
+//! Known-answer tests from Redis Stack 7.4.1, and tests with untrusted input.
 
 use proptest::prelude::*;
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
@@ -182,7 +182,7 @@ proptest! {
         }
     }
 
-    /// Whoever changes parts gets an error, or a sketch that works like any other.
+    /// A corrupted payload yields an error or a usable sketch.
     #[test]
     fn changed_parts_never_panic(
         items in prop::collection::vec(prop::collection::vec(0u8..3, 0..5), 0..20),

@@ -1,11 +1,11 @@
-//! Top-k sketches: the items that were counted most, with about how often.
+//! Top-k sketches (HeavyKeeper): the most frequent items and their estimated counts.
 //!
-//! Every row has a bucket for an item, which belongs to one item at a time. Who finds a bucket taken
-//! wears its count down, the harder the higher it is, and takes it over at 0. The items with the
-//! highest counts are kept by name, in a heap with the lowest on top.
+//! Each row hashes an item to a bucket owned by one fingerprint at a time. A colliding item decays
+//! the count, with a probability that falls as the count rises, and takes over the bucket at 0. The
+//! top items are stored in a min-heap.
 //!
-//! **Invariant:** what a sketch becomes follows from the sketch and from what is counted. Draws come
-//! from a counter that is part of it, so that replicas have the same sketch as their master.
+//! **Invariant:** updates are deterministic. The random number generator's state is part of the
+//! sketch, so replicas match their master.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -21,15 +21,16 @@ const PRINT_SEED: u32 = 1919;
 pub struct TopK {
     width: usize,
     depth: usize,
-    /// How likely it is that a count of 1 is worn down; for a count of n it is this to the power of n.
+    /// A count of n is decremented with probability `decay` to the power of n.
     decay: f64,
-    /// Row after row.
+    /// In row-major order.
     buckets: Vec<Bucket>,
-    /// The lowest count is first, and none is higher than those at 2i + 1 and 2i + 2.
+    /// A binary min-heap by count.
     heap: Vec<Named>,
-    /// Of all names together. Every command asks for the size, and there may be a million names.
+    /// Total length of the heap's items. Cached: every command reads the size, and k may be a
+    /// million.
     name_bytes: usize,
-    /// How many draws there have been.
+    /// Number of random draws so far: the generator's state.
     draws: u64,
 }
 
@@ -39,7 +40,7 @@ struct Bucket {
     count: u32,
 }
 
-/// An item that is kept by name, or room for one.
+/// A top-k item, or an empty heap entry.
 #[derive(Debug, Clone, Default)]
 struct Named {
     print: u32,
@@ -54,8 +55,9 @@ impl Named {
 }
 
 impl TopK {
-    /// An empty sketch that names `k` items, with `depth` rows of `width` buckets; none of them 0, and
-    /// the decay above 0 and at most 1. `None` if it would be larger than [`BYTES_MAX`].
+    /// Creates a sketch that tracks `k` items with `depth` rows of `width` buckets. All must be
+    /// nonzero, and `decay` must be above 0 and at most 1. Returns `None` if it would exceed
+    /// [`BYTES_MAX`].
     pub fn new(k: u64, width: u64, depth: u64, decay: f64) -> Option<TopK> {
         let (k, len) = TopK::sizes(k, width, depth)?;
         Some(TopK {
@@ -69,7 +71,7 @@ impl TopK {
         })
     }
 
-    /// How many names and buckets a sketch of this size has, if it is one.
+    /// The numbers of heap entries and buckets, or `None` if the dimensions are invalid.
     fn sizes(k: u64, width: u64, depth: u64) -> Option<(usize, usize)> {
         let limit = |count: u64, size: usize| {
             let count = usize::try_from(count).ok()?;
@@ -79,7 +81,7 @@ impl TopK {
         Some((limit(k, size_of::<Named>())?, len))
     }
 
-    /// The next draw, from 0 up to 1.
+    /// The next random number in `0.0..1.0`.
     fn draw(&mut self) -> f64 {
         // SplitMix64.
         self.draws = self.draws.wrapping_add(1);
@@ -90,10 +92,10 @@ impl TopK {
         (bits >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// How many of `tries` fail before the first that succeeds, if one does; each does with this
-    /// probability. Needs far fewer draws than there are tries.
+    /// Samples the number of failures before the first success in `tries` Bernoulli trials, or
+    /// `None` if all fail. Needs only a logarithmic number of draws.
     fn failures(&mut self, probability: f64, tries: u32) -> Option<u32> {
-        // Most items are counted once. The same draw decides as below.
+        // Fast path for the common increment of 1. Equivalent to the general case below.
         if tries == 1 {
             return (self.draw() < 1.0 - (1.0 - probability)).then_some(0);
         }
@@ -106,7 +108,7 @@ impl TopK {
                 among = among.saturating_mul(2);
                 continue;
             }
-            // One of these succeeds: in which half?
+            // One of these trials succeeds. Bisect to find the first.
             while among > 1 {
                 let half = among / 2;
                 if self.draw() < some_of(half) / some_of(among) {
@@ -121,7 +123,7 @@ impl TopK {
         None
     }
 
-    /// Counts an item so many times more. The item that it displaces among those that are named.
+    /// Increments an item's count. Returns the item evicted from the top k, if any.
     pub fn add(&mut self, item: &[u8], times: u32) -> Option<Box<[u8]>> {
         let print = murmur32(item, PRINT_SEED);
         let lowest = self.heap[0].count;
@@ -148,7 +150,7 @@ impl TopK {
         }
     }
 
-    /// Counts an item in its bucket of a row. The count there, if the bucket is its own then.
+    /// Updates one bucket. Returns its count if the item now owns it, otherwise 0.
     fn add_to_bucket(&mut self, at: usize, print: u32, times: u32) -> u32 {
         let Bucket { print: owner, mut count } = self.buckets[at];
         if count == 0 {
@@ -173,14 +175,14 @@ impl TopK {
         0
     }
 
-    /// Where the item is among those that are named.
+    /// The item's index in the heap.
     fn find(&self, print: u32, item: &[u8]) -> Option<usize> {
         self.heap
             .iter()
             .rposition(|named| named.print == print && named.item.as_deref() == Some(item))
     }
 
-    /// Moves a name whose count has changed down to its place.
+    /// Restores the heap order after a count has changed.
     fn sink(&mut self, mut at: usize) {
         let start = at;
         loop {
@@ -189,8 +191,8 @@ impl TopK {
             let is_right = self.heap.get(right).is_some_and(|second| first.count > second.count);
             let child = if is_right { right } else { left };
             let (below, own) = (self.heap[child].count, self.heap[at].count);
-            // As in Redis, since this decides which of several equal ones is displaced: an equal child
-            // moves up only in the first step.
+            // An equal child moves up only in the first step. This matches Redis, and decides which
+            // tied item is evicted.
             if below > own || below == own && at != start {
                 return;
             }
@@ -199,12 +201,12 @@ impl TopK {
         }
     }
 
-    /// Whether the item is among those that are named.
+    /// Whether the item is in the top k.
     pub fn contains(&self, item: &[u8]) -> bool {
         self.find(murmur32(item, PRINT_SEED), item).is_some()
     }
 
-    /// About how often the item was counted.
+    /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u32 {
         let print = murmur32(item, PRINT_SEED);
         let least = if self.find(print, item).is_some() { self.heap[0].count } else { 0 };
@@ -213,7 +215,7 @@ impl TopK {
         own.map(|bucket| bucket.count).max().unwrap_or(0)
     }
 
-    /// The named items with their counts, the highest first.
+    /// The top items and their counts, in descending order.
     pub fn list(&self) -> Vec<(&[u8], u32)> {
         let named = self.heap.iter().filter(|named| named.count > 0);
         let mut list: Vec<(&[u8], u32)> =
@@ -222,22 +224,22 @@ impl TopK {
         list
     }
 
-    /// How many items are named.
+    /// Number of items tracked.
     pub fn k(&self) -> u64 {
         self.heap.len() as u64
     }
 
-    /// Buckets in a row.
+    /// Number of buckets per row.
     pub fn width(&self) -> u64 {
         self.width as u64
     }
 
-    /// Rows.
+    /// Number of rows.
     pub fn depth(&self) -> u64 {
         self.depth as u64
     }
 
-    /// How likely it is that a count of 1 is worn down.
+    /// The probability of decrementing a count of 1.
     pub fn decay(&self) -> f64 {
         self.decay
     }
@@ -249,7 +251,7 @@ impl TopK {
     }
 }
 
-/// The same on every machine, which `powi` does not promise.
+/// Deterministic across platforms, unlike `powi`.
 fn power(mut base: f64, mut exponent: u32) -> f64 {
     let mut result = 1.0;
     while exponent > 0 {
@@ -262,14 +264,14 @@ fn power(mut base: f64, mut exponent: u32) -> f64 {
     result
 }
 
-// --- as parts of a dump
+// --- RDB serialization
 
-/// What Redis keeps of a named item beside its text: fingerprint, length, a pointer, count, nothing.
-/// Who reads it ignores the pointer; ours of the first item is the number of draws.
+/// Size of Redis's heap record: fingerprint, length, pointer, count and padding. Readers ignore the
+/// pointer, so the first record's holds our draw counter.
 const RECORD_BYTES: usize = 24;
 
 impl TopK {
-    /// The version of what [`TopK::save`] writes.
+    /// The encoding version written by [`TopK::save`].
     pub(crate) const VERSION: u64 = 0;
 
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
@@ -322,7 +324,7 @@ impl TopK {
                 return Err(INVALID.into());
             }
             let (print, count) = (word(record, 0), word(record, 16));
-            // An empty text may be an item, too. It has a fingerprint then.
+            // The empty string is a valid item, recognized by its nonzero fingerprint.
             let is_item = print != 0 || !item.is_empty();
             heap.push(Named { print, count, item: is_item.then(|| item.into()) });
         }

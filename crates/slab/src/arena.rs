@@ -1,4 +1,4 @@
-//! Arenas own the pages. Each has a bin for each class, with a lock of its own.
+//! Arenas own the pages. Each has a separately locked bin per size class.
 
 use std::ptr::NonNull;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,22 +7,22 @@ use crate::list::FreeList;
 use crate::page::{PAGE_BYTES, Page};
 use crate::{CLASSES, Class};
 
-/// Threads are dealt out to so many.
+/// Number of arenas. Threads are assigned round-robin.
 pub(crate) const ARENAS: usize = 16;
 
-/// A cache line for each: neighbours belong to other threads.
+/// Padded to a cache line to avoid false sharing.
 #[repr(align(64))]
 struct Padded(Mutex<Bin>);
 
 static BINS: [[Padded; CLASSES]; ARENAS] =
     [const { [const { Padded(Mutex::new(Bin::EMPTY)) }; CLASSES] }; ARENAS];
 
-/// The pages of one class in one arena that have room. Pieces are taken from the first. A page that gets room goes
-/// last, so it has time to become empty.
+/// The non-full pages of one size class in one arena. Blocks are allocated from the first page. A
+/// page that stops being full goes last, so it has time to empty.
 struct Bin {
     first: Option<Page>,
     last: Option<Page>,
-    /// Of all its pages, full ones too: what is not in pieces that have been taken.
+    /// Unallocated bytes in all of the bin's pages, including full ones.
     unused_bytes: usize,
 }
 
@@ -30,41 +30,41 @@ fn lock(bin: &'static Padded) -> MutexGuard<'static, Bin> {
     bin.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Bytes of pages that hold nothing. Pieces in the caches of threads do not count: they are few.
+/// Unallocated bytes in all pages. Excludes the few blocks in thread caches.
 pub fn unused_bytes() -> usize {
     BINS.as_flattened().iter().map(|bin| lock(bin).unused_bytes).sum()
 }
 
-/// So many free pieces; fewer if memory runs out.
+/// Allocates `count` blocks, or fewer if memory runs out.
 pub(crate) fn take(arena: usize, class: Class, count: usize) -> FreeList {
     let (mut bin, mut pieces) = (lock(&BINS[arena][class.0]), FreeList::EMPTY);
     while pieces.len() < count
         && let Some(piece) = bin.take(arena, class)
     {
-        // SAFETY: it has just left its page.
+        // SAFETY: the block was just taken from its page, so it is in no list.
         unsafe { pieces.push(piece) };
     }
     pieces
 }
 
-/// Moves up to so many pieces back to their pages.
+/// Returns up to `count` blocks to their pages.
 ///
 /// # Safety
-/// They are of this class.
+/// All blocks must be of this class.
 pub(crate) unsafe fn put_back(pieces: &mut FreeList, class: Class, count: usize) {
     let mut held: Option<(usize, MutexGuard<'static, Bin>)> = None;
     for piece in std::iter::from_fn(|| pieces.pop()).take(count) {
-        // SAFETY: it has not been put back yet.
+        // SAFETY: the block has not been returned to its page yet.
         let (page, arena) = unsafe { Page::of(piece) };
         // One lock at a time.
         held.take_if(|(locked, _)| *locked != arena);
         let (_, bin) = held.get_or_insert_with(|| (arena, lock(&BINS[arena][class.0])));
-        // SAFETY: this is its page, and this the page's bin.
+        // SAFETY: the block belongs to `page`, and `page` to `bin`.
         unsafe { bin.put_back(page, piece, class) };
     }
 }
 
-// Whoever has a bin holds its lock. That is what the headers of its pages ask for.
+// Access to a `Bin` implies holding its lock, which also guards its pages' headers.
 impl Bin {
     const EMPTY: Bin = Bin { first: None, last: None, unused_bytes: 0 };
 
@@ -87,16 +87,17 @@ impl Bin {
     }
 
     /// # Safety
-    /// The page is this bin's, and the piece is that page's and not used any more.
+    /// The page must belong to this bin. The block must belong to the page and be unused.
     unsafe fn put_back(&mut self, page: Page, piece: NonNull<u8>, class: Class) {
         self.unused_bytes += class.bytes();
-        // SAFETY: as the caller promises. Exactly the pages that are not full are in the list.
+        // SAFETY: guaranteed by the caller. A page is in the list if and only if it is not full.
         unsafe {
             if page.locked().is_full(class) {
                 self.link(page);
             }
             page.put_back(piece);
-            // The only one stays, or a piece that comes and goes would take a page with it each time.
+            // Keep the last page, or alternately allocating and freeing one block would thrash
+            // pages.
             if page.locked().is_unused() && self.first != self.last {
                 self.unlink(page);
                 page.release();
@@ -106,9 +107,9 @@ impl Bin {
     }
 
     /// # Safety
-    /// The page is this bin's, and not in its list.
+    /// The page must belong to this bin and not be in its list.
     unsafe fn link(&mut self, page: Page) {
-        // SAFETY: as the caller promises; the last one is another page.
+        // SAFETY: guaranteed by the caller; `last` is a different page.
         unsafe {
             let locked = page.locked();
             (locked.previous, locked.next) = (self.last, None);
@@ -122,7 +123,7 @@ impl Bin {
     /// # Safety
     /// The page is in this bin's list.
     unsafe fn unlink(&mut self, page: Page) {
-        // SAFETY: as the caller promises; so are its neighbours.
+        // SAFETY: the caller guarantees that the page is in the list, so its neighbours are too.
         unsafe {
             let (previous, next) = (page.locked().previous, page.locked().next);
             match previous {

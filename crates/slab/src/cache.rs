@@ -1,4 +1,4 @@
-//! The free pieces that a thread keeps at hand.
+//! Per-thread caches of free blocks.
 
 use std::cell::{Cell, OnceCell};
 use std::ptr::NonNull;
@@ -8,7 +8,7 @@ use crate::arena::{self, ARENAS};
 use crate::list::FreeList;
 use crate::{CLASSES, Class};
 
-/// Pieces that come from an arena at once, or go back.
+/// Number of blocks moved between a cache and an arena at a time.
 const BATCH: usize = 32;
 
 struct Cache {
@@ -22,7 +22,7 @@ thread_local! {
     };
 }
 
-/// A piece of this class; `None` if there is no memory.
+/// Allocates a block of this class. Returns `None` if out of memory.
 #[inline]
 pub fn allocate(class: Class) -> Option<NonNull<u8>> {
     let cached = CACHE.try_with(|cache| {
@@ -44,52 +44,52 @@ fn refill(class: Class) -> Option<NonNull<u8>> {
         cache.lists[class.0].set(list);
         piece
     });
-    // A thread that ends has no cache any more.
+    // The cache is already destroyed during thread exit.
     filled.unwrap_or_else(|_| arena::take(0, class, 1).pop())
 }
 
-/// Gives a piece back.
+/// Frees a block.
 ///
 /// # Safety
-/// [`allocate`] gave it for this class, and it is not used any more.
+/// The block must come from [`allocate`] with this class and not be used again.
 #[inline]
 pub unsafe fn free(piece: NonNull<u8>, class: Class) {
     let cached = CACHE.try_with(|cache| {
         let mut list = cache.lists[class.0].get();
         let has_room = list.len() < 2 * BATCH;
         if has_room {
-            // SAFETY: as the caller promises.
+            // SAFETY: guaranteed by the caller.
             unsafe { list.push(piece) };
             cache.lists[class.0].set(list);
         }
         has_room
     });
     if cached != Ok(true) {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { overflow(piece, class) };
     }
 }
 
-/// Puts the piece back into its page, with a batch of the cached ones.
+/// Returns the block and a batch of cached blocks to their pages.
 ///
 /// # Safety
 /// As for [`free`].
 #[cold]
 unsafe fn overflow(piece: NonNull<u8>, class: Class) {
     let mut list = CACHE.try_with(|cache| cache.lists[class.0].get()).unwrap_or(FreeList::EMPTY);
-    // SAFETY: as the caller promises; the others in the list are of its class.
+    // SAFETY: guaranteed by the caller; the list's other blocks have the same class.
     unsafe {
         list.push(piece);
         arena::put_back(&mut list, class, BATCH + 1);
     }
-    // Without a cache nothing is left.
+    // If the cache is gone, the list is now empty, so nothing leaks.
     let _kept = CACHE.try_with(|cache| cache.lists[class.0].set(list));
 }
 
 impl Drop for Cache {
     fn drop(&mut self) {
         for (class, list) in self.lists.iter_mut().enumerate() {
-            // SAFETY: each list has the pieces of its class.
+            // SAFETY: each list holds only blocks of its class.
             unsafe { arena::put_back(list.get_mut(), Class(class), usize::MAX) };
         }
     }

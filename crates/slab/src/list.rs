@@ -1,8 +1,8 @@
-//! A list of free pieces. Each holds the address of the next.
+//! An intrusive free list: each free block stores a pointer to the next.
 
 use std::ptr::NonNull;
 
-/// Free pieces, the last that came first.
+/// A LIFO list of free blocks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FreeList {
     first: Option<NonNull<u8>>,
@@ -18,10 +18,10 @@ impl FreeList {
     }
 
     /// # Safety
-    /// The piece is free, and in no list.
+    /// The block must be free and in no list.
     #[inline]
     pub(crate) unsafe fn push(&mut self, piece: NonNull<u8>) {
-        // SAFETY: every piece has room for an address.
+        // SAFETY: every block is large enough for a pointer.
         unsafe { piece.cast().write_unaligned(self.first) };
         self.first = Some(piece);
         self.len += 1;
@@ -30,7 +30,7 @@ impl FreeList {
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<NonNull<u8>> {
         let piece = self.first?;
-        // SAFETY: `push` has written it, and nobody uses a piece that is in a list.
+        // SAFETY: `push` wrote the pointer, and a block in a list is not in use.
         self.first = unsafe { piece.cast().read_unaligned() };
         self.len -= 1;
         Some(piece)

@@ -1,4 +1,5 @@
-//! A page: a header, then pieces of one class. It is aligned to its size, so a piece's address tells its page.
+//! A page: a header followed by blocks of one class. Pages are aligned to their size, so masking a
+//! block's address gives its page.
 
 use std::alloc::{Layout, alloc, dealloc};
 use std::ptr::NonNull;
@@ -6,8 +7,8 @@ use std::ptr::NonNull;
 use crate::Class;
 use crate::list::FreeList;
 
-/// A page goes back only when all its pieces are free, so it is small. Its header and what the other allocator keeps
-/// about it are still less than a hundredth.
+/// Small, because a page is released only when all its blocks are free. The header and the backing
+/// allocator's metadata still cost under 1 %.
 pub(crate) const PAGE_BYTES: usize = 32 << 10;
 pub(crate) const HEADER_BYTES: usize = 64;
 const LAYOUT: Layout = match Layout::from_size_align(PAGE_BYTES, PAGE_BYTES) {
@@ -23,13 +24,13 @@ struct Header {
 
 const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
 
-/// The part of a header that belongs to whoever holds the lock of the page's bin.
+/// The header fields guarded by the bin's lock.
 pub(crate) struct Locked {
     free: FreeList,
-    /// From here on the page has never been used. The system need not back that part yet.
+    /// Offset of the page's untouched tail, which needs no physical memory yet.
     fresh: u32,
     used: u32,
-    /// Neighbours among the pages that have room.
+    /// Links in the bin's list of non-full pages.
     pub(crate) previous: Option<Page>,
     pub(crate) next: Option<Page>,
 }
@@ -38,15 +39,15 @@ pub(crate) struct Locked {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Page(NonNull<Header>);
 
-// SAFETY: a page belongs to no thread; what changes in it is guarded by its bin's lock.
+// SAFETY: a page is not tied to a thread, and its mutable state is guarded by its bin's lock.
 unsafe impl Send for Page {}
 
 impl Page {
-    /// A page of free pieces; `None` if there is no memory.
+    /// Allocates an empty page. Returns `None` if out of memory.
     pub(crate) fn new(arena: usize) -> Option<Page> {
         // SAFETY: the size is not zero.
         let header = NonNull::new(unsafe { alloc(LAYOUT) })?.cast::<Header>();
-        // Pieces come back from their users with a right to themselves only.
+        // A freed pointer may have provenance only for its own block, so expose the page's.
         header.expose_provenance();
         let fresh = HEADER_BYTES as u32;
         let locked = Locked { free: FreeList::EMPTY, fresh, used: 0, previous: None, next: None };
@@ -55,37 +56,38 @@ impl Page {
         Some(Page(header))
     }
 
-    /// The page of a piece, and its arena.
+    /// Returns a block's page and arena.
     ///
     /// # Safety
-    /// The piece was taken from a page and has not been put back.
+    /// The block must have been taken from a page and not yet returned.
     pub(crate) unsafe fn of(piece: NonNull<u8>) -> (Page, usize) {
         let address = piece.addr().get() & !(PAGE_BYTES - 1);
         let header = std::ptr::with_exposed_provenance_mut::<Header>(address);
-        // SAFETY: the piece keeps its page alive.
+        // SAFETY: an allocated block keeps its page alive.
         unsafe { (Page(NonNull::new_unchecked(header)), (*header).arena) }
     }
 
     /// # Safety
-    /// The page lives, the caller holds the lock of its bin, and has no other reference to this part.
+    /// The page must be live. The caller must hold its bin's lock and have no other reference to
+    /// this state.
     pub(crate) unsafe fn locked<'a>(self) -> &'a mut Locked {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { &mut (*self.0.as_ptr()).locked }
     }
 
-    /// A free piece, if it has one.
+    /// Takes a free block, if any.
     ///
     /// # Safety
-    /// As for [`Page::locked`], and its pieces are of this class.
+    /// As for [`Page::locked`]; `class` must be the page's class.
     pub(crate) unsafe fn take(self, class: Class) -> Option<NonNull<u8>> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let locked = unsafe { self.locked() };
         if locked.is_full(class) {
             return None;
         }
         locked.used += 1;
         locked.free.pop().or_else(|| {
-            // SAFETY: a page that is not full and has no free piece in its list has a fresh one.
+            // SAFETY: a non-full page with an empty free list has an untouched block.
             let piece = unsafe { self.0.cast::<u8>().add(locked.fresh as usize) };
             locked.fresh += class.bytes() as u32;
             Some(piece)
@@ -93,9 +95,9 @@ impl Page {
     }
 
     /// # Safety
-    /// As for [`Page::locked`], and the piece was taken from this page and is not used any more.
+    /// As for [`Page::locked`]; the block must come from this page and not be used again.
     pub(crate) unsafe fn put_back(self, piece: NonNull<u8>) {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             let locked = self.locked();
             locked.free.push(piece);
@@ -104,9 +106,9 @@ impl Page {
     }
 
     /// # Safety
-    /// All its pieces are free, and nothing refers to it.
+    /// All blocks must be free, and no reference to the page may remain.
     pub(crate) unsafe fn release(self) {
-        // SAFETY: `new` has allocated it so.
+        // SAFETY: `new` allocated the page with this layout.
         unsafe { dealloc(self.0.as_ptr().cast(), LAYOUT) };
     }
 }

@@ -1,4 +1,4 @@
-//! Pieces as their users see them.
+//! Tests of the allocator's public interface.
 
 use std::alloc::Layout;
 use std::collections::BTreeSet;
@@ -9,13 +9,13 @@ use crate::arena::ARENAS;
 use crate::page::PAGE_BYTES;
 use crate::{BYTES_MAX, Class, allocate, free, unused_bytes};
 
-/// The arenas belong to the process, and some tests count what is in them.
+/// Arenas are process-global, and some tests measure their contents.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// A piece that is filled with one byte, and checks that when it goes.
+/// A block filled with a byte pattern that is verified on drop.
 struct Filled(NonNull<u8>, Class, u8);
 
-// SAFETY: it owns its piece.
+// SAFETY: it owns its block.
 unsafe impl Send for Filled {}
 
 impl Filled {
@@ -23,7 +23,7 @@ impl Filled {
         let class = Class::of(Layout::from_size_align(bytes, align).unwrap()).unwrap();
         let piece = allocate(class).unwrap();
         assert!(class.bytes() >= bytes && piece.addr().get().is_multiple_of(align));
-        // SAFETY: the piece is ours, and so large.
+        // SAFETY: we own the block, which has this size.
         unsafe { piece.write_bytes(byte, class.bytes()) };
         Filled(piece, class, byte)
     }
@@ -31,7 +31,7 @@ impl Filled {
 
 impl Drop for Filled {
     fn drop(&mut self) {
-        // SAFETY: the piece is ours until it is freed.
+        // SAFETY: we own the block until it is freed.
         unsafe {
             let bytes = std::slice::from_raw_parts(self.0.as_ptr(), self.1.bytes());
             assert!(bytes.iter().all(|byte| *byte == self.2), "somebody else has written here");

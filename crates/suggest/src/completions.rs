@@ -1,4 +1,4 @@
-//! Texts with scores, found by how they begin.
+//! Scored strings with prefix lookup.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -6,73 +6,74 @@ use std::sync::Arc;
 
 use slotward_types::{InvalidParts, Mistakes, ReadParts, WriteParts};
 
-/// The longest text, in letters, as in Redis.
+/// Maximum suggestion length in characters, as in Redis.
 const LETTERS_MAX: usize = 255;
 
-/// The score of a text that is exactly what was typed.
+/// The score of an exact match.
 const EXACT: f32 = i32::MAX as f32;
 
-/// What a text takes beside its letters: its counted allocation, and its places in two trees that are partly empty.
+/// Estimated overhead per suggestion: its `Arc` allocation and its entries in two partly filled
+/// B-trees.
 const TEXT_BYTES: usize = 136;
 
 const DAMAGED: InvalidParts = InvalidParts("suggestions");
 
-/// Why a text is not added.
+/// A rejected suggestion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// It has too many letters.
-    #[error("Suggestions are limited to {LETTERS_MAX} letters")]
+    /// The string is too long.
+    #[error("Suggestions are limited to {LETTERS_MAX} characters")]
     TooLong,
-    /// Its score would be no number, as the sum of both infinities.
+    /// The score would be NaN, such as the sum of opposite infinities.
     #[error("invalid score")]
     Score,
 }
 
-/// What somebody has typed, and what he wants for it.
+/// An autocomplete query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Typed<'a> {
-    /// The beginning of a text.
+    /// The prefix to complete.
     pub prefix: &'a [u8],
-    /// Whether a letter may be wrong.
+    /// Whether to allow an edit distance of one.
     pub is_fuzzy: bool,
-    /// How many completions are wanted at most.
+    /// Maximum number of completions.
     pub count: usize,
 }
 
-/// Texts that complete what somebody types. The value of a key.
+/// An autocomplete dictionary, stored as the value of a key.
 #[derive(Debug, Clone, Default)]
 pub struct Suggestions {
     by_text: BTreeMap<Arc<Text>, Suggestion>,
-    /// The same texts, the best first.
+    /// The same strings, by descending score.
     by_score: BTreeSet<(Reverse<Score>, Arc<Text>)>,
     heap_bytes: usize,
 }
 
-/// What is known of a text.
+/// The data stored with a suggestion.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Suggestion {
-    /// How important it is.
+    /// The ranking weight.
     pub score: f32,
-    /// What comes with it.
+    /// An optional opaque payload.
     pub payload: Option<Box<[u8]>>,
 }
 
-/// An answer to what somebody has typed.
+/// An autocomplete result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Completion {
     /// The text as it was added.
     pub text: Box<[u8]>,
-    /// Its score, less for letters that are missing or wrong.
+    /// The score, penalized for the length difference and edit distance.
     pub score: f32,
-    /// What was added with it.
+    /// The stored payload.
     pub payload: Option<Box<[u8]>>,
 }
 
-/// A text, ordered as it is compared: in lower case.
+/// A string ordered by its lowercase form.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Text {
     lower: Box<str>,
-    /// How it was written, if that is something else.
+    /// The original string, if different.
     written: Option<Box<[u8]>>,
 }
 
@@ -104,7 +105,7 @@ impl Text {
         self.written.as_deref().unwrap_or(self.lower.as_bytes())
     }
 
-    /// Its own score, less for each letter that is missing, and much less for one that is wrong.
+    /// The stored score, penalized for the length difference and more heavily for each edit.
     fn score(&self, own: f32, typed: &str, mistakes: u32, prefix: &[u8]) -> f32 {
         let [len, typed_len] = [&self.lower, typed].map(|text| text.chars().count());
         let mistakes = (-2.0 * f64::from(mistakes)).exp() as f32;
@@ -117,7 +118,7 @@ impl Text {
         own * mistakes / (1.0 + missing).sqrt()
     }
 
-    /// What it takes in memory, with what is known of it.
+    /// Memory usage of the entry, including its payload.
     fn heap_bytes(&self, known: &Suggestion) -> usize {
         let more = [&self.written, &known.payload].into_iter().flatten();
         TEXT_BYTES + self.lower.len() + more.map(|bytes| bytes.len()).sum::<usize>()
@@ -127,10 +128,10 @@ impl Text {
 impl Suggestions {
     /// The name of the type in Redis's module.
     pub const TYPE: &'static str = "trietype0";
-    /// The version of the form in which they are written.
+    /// The encoding version used for writing.
     pub const VERSION: u64 = 1;
 
-    /// Writes all texts.
+    /// Serializes all suggestions.
     pub fn save(&self, out: &mut (impl WriteParts + ?Sized)) {
         out.number(self.len() as u64);
         for (text, suggestion) in self.iter() {
@@ -140,10 +141,10 @@ impl Suggestions {
         }
     }
 
-    /// Reads what was written in this version of the form. The first had no payloads.
+    /// Deserializes this encoding version. Version 0 has no payloads.
     ///
     /// # Errors
-    /// When these are not the parts of suggestions.
+    /// If the data is invalid.
     pub fn load<R: ReadParts>(parts: &mut R, version: u64) -> Result<Suggestions, R::Error> {
         let mut suggestions = Suggestions::default();
         for _ in 0..parts.number()? {
@@ -154,30 +155,30 @@ impl Suggestions {
         Ok(suggestions)
     }
 
-    /// How many texts there are.
+    /// Number of suggestions.
     pub fn len(&self) -> usize {
         self.by_text.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no suggestions.
     pub fn is_empty(&self) -> bool {
         self.by_text.is_empty()
     }
 
-    /// Bytes behind it, about.
+    /// Approximate heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.heap_bytes
     }
 
-    /// All texts, as they are saved.
+    /// Iterates over all suggestions in serialization order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Suggestion)> {
         self.by_text.iter().map(|(text, suggestion)| (text.written(), suggestion))
     }
 
-    /// Adds a text, or changes what is known of it. Without a payload it keeps the one that it has.
+    /// Adds or updates a suggestion. Keeps the existing payload if none is given.
     ///
     /// # Errors
-    /// When it is too long, or its score is no number. The empty text completes nothing, so it is left out.
+    /// If the string is too long or the score is NaN. An empty string is ignored.
     pub fn put(
         &mut self,
         text: &[u8],
@@ -188,7 +189,7 @@ impl Suggestions {
         if text.is_empty() {
             return Ok(());
         }
-        // No letter has more than four bytes.
+        // A UTF-8 character has at most four bytes.
         if text.len() > 4 * LETTERS_MAX {
             return Err(Unfit::TooLong);
         }
@@ -210,7 +211,7 @@ impl Suggestions {
         Ok(())
     }
 
-    /// Removes a text. Says whether it was there.
+    /// Removes a suggestion. Returns whether it existed.
     pub fn remove(&mut self, text: &[u8]) -> bool {
         text.len() <= 4 * LETTERS_MAX && self.take(&Text::new(text)).is_some()
     }
@@ -222,7 +223,7 @@ impl Suggestions {
         Some(known)
     }
 
-    /// The best completions of what was typed.
+    /// Returns the best completions for a prefix.
     pub fn get(&self, request: &Typed<'_>) -> Vec<Completion> {
         let typed = String::from_utf8_lossy(request.prefix).to_lowercase();
         let mut best = if request.is_fuzzy {
@@ -239,13 +240,13 @@ impl Suggestions {
         completions
     }
 
-    /// Looks at the texts that begin so, and at the best of all texts, whichever way ends sooner: few texts
-    /// have a long beginning, and among the best there are many with a short one.
+    /// Interleaves a prefix scan with a scan by score and stops when either finishes. A long prefix
+    /// has few matches, while a short one matches many of the top entries.
     fn beginning<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let [mut here, mut there] = [Best::new(request.count), Best::new(request.count)];
         let mut alike =
             self.from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
-        // What was typed itself comes first, whatever its score is.
+        // Exact matches rank first regardless of their stored score.
         while let Some((text, own)) = alike.next_if(|(text, _)| *text.lower == *typed) {
             here.add(text.score(own, typed, 0, request.prefix), text);
             there.add(text.score(own, typed, 0, request.prefix), text);
@@ -263,7 +264,7 @@ impl Suggestions {
         there
     }
 
-    /// Texts that begin so but for one letter.
+    /// The best matches whose prefix is within one edit.
     fn similar<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
         let mut best = Best::new(request.count);
         let mut texts = self.from("");
@@ -273,7 +274,7 @@ impl Suggestions {
                     best.add(text.score(own, typed, mistakes, request.prefix), text);
                 }
                 Ok(None) => {}
-                // No text fits that begins with these bytes.
+                // No string with this prefix can match.
                 Err(bytes) => match behind(&text.lower[..bytes]) {
                     Some(next) => texts = self.from(&next),
                     None => break,
@@ -283,29 +284,29 @@ impl Suggestions {
         best
     }
 
-    /// The texts from this one on, with their scores.
+    /// Iterates over strings and scores, starting at `text`.
     fn from<'s>(&'s self, text: &str) -> impl Iterator<Item = (&'s Text, f32)> + use<'s> {
         let first = Text { lower: text.into(), written: None };
         self.by_text.range(first..).map(|(text, known)| (&**text, known.score))
     }
 }
 
-/// Writes a text. Each ends with a zero byte.
+/// Writes a NUL-terminated string.
 fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
     out.string(&[text, b"\0"].concat());
 }
 
 fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     let mut text = parts.string()?;
-    // Behind a payload Redis writes whatever lies there in its memory.
+    // The terminator is not checked: Redis writes an uninitialized byte after a payload.
     text.pop().ok_or(DAMAGED)?;
     Ok(text)
 }
 
-/// How many letters are wrong in the beginning of a text, if it should be this word. None, if more than one.
+/// The minimum edit distance between `word` and a prefix of `text`, or `None` if it exceeds one.
 ///
 /// # Errors
-/// When no text fits that begins with the returned number of bytes.
+/// The byte length of a prefix of `text` that rules out any match.
 fn mistakes_in_prefix(word: &str, text: &str) -> Result<Option<u32>, usize> {
     let mut mistakes = Mistakes::new(word);
     let mut fewest = mistakes.now();
@@ -322,11 +323,11 @@ fn mistakes_in_prefix(word: &str, text: &str) -> Result<Option<u32>, usize> {
     Ok((fewest <= 1).then_some(fewest as u32))
 }
 
-/// The first text behind all that begin so.
+/// The smallest string greater than all strings with this prefix.
 fn behind(prefix: &str) -> Option<String> {
     let mut letters: Vec<char> = prefix.chars().collect();
     while let Some(last) = letters.pop() {
-        // The code points of surrogates are no letters.
+        // Skip the surrogate range.
         let next =
             if last == '\u{d7ff}' { Some('\u{e000}') } else { char::from_u32(last as u32 + 1) };
         if let Some(next) = next {
@@ -337,10 +338,10 @@ fn behind(prefix: &str) -> Option<String> {
     None
 }
 
-/// The best texts so far.
+/// A top-k collector.
 struct Best<'s> {
     count: usize,
-    /// The last of them is on top. Of equal ones the first by its letters is better.
+    /// The worst entry is on top. Ties prefer the lexicographically smaller string.
     kept: BinaryHeap<Reverse<(Score, Reverse<&'s Text>)>>,
 }
 
@@ -356,7 +357,7 @@ impl<'s> Best<'s> {
         }
     }
 
-    /// Whether there are enough, none with a lower score than this.
+    /// Whether the collector is full and all its scores exceed `score`.
     fn is_full_of(&self, score: f32) -> bool {
         let last = self.kept.peek().map(|Reverse((last, _))| last.0);
         self.kept.len() == self.count && last.is_none_or(|last| last > score)

@@ -1,8 +1,9 @@
-//! Texts that complete what somebody types: the values of `FT.SUGADD`.
+//! Autocomplete dictionaries: the values of `FT.SUGADD`.
 //!
-//! Knows no key, command or index. It stands apart from `search`, so the keyspace does not depend on that crate.
+//! Independent of keys, commands and indexes. Separate from `search` so that the keyspace does not
+//! depend on that crate.
 //!
-//! **Invariant:** a text has 1 to 255 letters, and its score is a number.
+//! **Invariant:** a suggestion has 1 to 255 characters, and its score is not NaN.
 
 mod completions;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Completions against those of Redis Stack.
+//! Completions, checked against Redis Stack.
 
 use super::*;
 
@@ -60,7 +60,7 @@ fn short_completions_with_high_scores_come_first() {
     }
 }
 
-/// Both ways to find the best have to agree.
+/// The prefix scan and the score scan must agree.
 #[test]
 fn the_best_are_found_among_many() {
     let text = |n: u32| format!("{}{}", n % 7, n * 7919 % 10_007);

@@ -1,4 +1,4 @@
-//! Open files: how many there may be, and what becomes of connections when there are that many.
+//! The open file limit, and rejecting connections when it is reached.
 
 use std::fs::File;
 use std::io;
@@ -9,20 +9,19 @@ use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Between two lines of the log about connections that were refused.
+/// Minimum interval between log lines about rejected connections.
 const SAY_EVERY: Duration = Duration::from_secs(5);
-/// So many are refused at one go, if so many wait.
+/// Maximum connections rejected per call.
 const REFUSED_MAX: u64 = 1000;
 
-/// Raises the number of files that the process may have open to this, as far as the system permits it. Gives the
-/// number that is permitted now.
+/// Raises the open file limit to `wanted`, as far as the OS permits. Returns the resulting limit.
 pub fn raise_open_files(wanted: u64) -> u64 {
     let before = getrlimit(Resource::Nofile);
     let Some(current) = before.current else { return wanted };
     if current >= wanted {
         return current;
     }
-    // The second limit may only be raised with privileges.
+    // Raising the hard limit requires privileges.
     let most = before.maximum.map(|most| most.max(wanted));
     let within = before.maximum.map_or(wanted, |most| most.min(wanted));
     for (new, maximum) in [(wanted, most), (within, before.maximum)] {
@@ -33,8 +32,8 @@ pub fn raise_open_files(wanted: u64) -> u64 {
     current
 }
 
-/// A descriptor that is kept for the moment when there is no other: with it, those who connect are accepted for as
-/// long as it takes to refuse them. They would wait for ever otherwise.
+/// A reserved descriptor for accepting and rejecting connections when none is left. Clients would
+/// otherwise hang in the backlog.
 #[derive(Debug)]
 pub struct SpareDescriptor {
     kept: Option<File>,
@@ -59,15 +58,15 @@ impl SpareDescriptor {
         matches!(errno, Some(Errno::MFILE | Errno::NFILE))
     }
 
-    /// Accepts those who wait on a listener that does not block, tells them `reply` and closes their connections. Gives
-    /// how many there were: if none, somebody else has taken the descriptor.
+    /// Accepts the pending connections of a non-blocking listener, sends `reply` and closes them.
+    /// Returns their count; 0 if another thread took the freed descriptor.
     pub fn refuse(&mut self, listener: impl AsFd, reply: &[u8]) -> u64 {
         let mut refused = 0;
         self.kept = None;
         while refused < REFUSED_MAX
             && let Ok(client) = accept_with(&listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)
         {
-            // Who has gone already does not hear it.
+            // The client may already have disconnected.
             let _unheard = rustix::io::write(&client, reply);
             refused += 1;
         }

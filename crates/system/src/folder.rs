@@ -1,4 +1,4 @@
-//! A real folder as the [`Disk`] of the persistent formats.
+//! A [`Disk`] backed by a real directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -9,31 +9,31 @@ use slotward_persistence::{Disk, FileSink, FileSource};
 
 use crate::replace::{folder_of, follow, sync_folder, take_place};
 
-/// The disk gets what is written in pieces of this size. What a sync finds to do is done by the kernel at one
-/// go, for whom everybody waits: 32 MiB take it several milliseconds.
+/// Writeback is started after this many bytes. The kernel submits an fsync's dirty pages in one go,
+/// stalling other threads: 32 MiB takes several milliseconds.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A folder of the file system.
+/// A file system directory.
 #[derive(Debug, Clone)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// The folder at this path, which exists.
+    /// Wraps an existing directory.
     pub fn new(path: impl AsRef<Path>) -> Folder {
         Folder(path.as_ref().to_owned())
     }
 
-    /// The folder that holds a file, and the file's name there. A symbolic link is followed.
+    /// Splits a path into directory and file name, after resolving symbolic links.
     ///
     /// # Errors
-    /// When links lead round in a circle, or the name is no text.
+    /// On a symbolic link loop, or if the name is missing or not UTF-8.
     pub fn of(file: &Path) -> io::Result<(Folder, String)> {
         let file = follow(file)?;
         let name = file.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidFilename,
-                format!("{} names no file", file.display()),
+                format!("{} is not a valid file name", file.display()),
             )
         })?;
         Ok((Folder(folder_of(&file).to_owned()), name.to_owned()))
@@ -85,7 +85,7 @@ impl Disk for Folder {
 
 struct OpenFile {
     file: File,
-    /// Written since the disk was last asked to begin.
+    /// Bytes written since writeback was last started.
     not_begun: usize,
 }
 
@@ -94,11 +94,12 @@ impl OpenFile {
         OpenFile { file, not_begun: 0 }
     }
 
-    /// Has the disk begin with what was written. That alone makes nothing durable.
+    /// Starts asynchronous writeback. This alone makes nothing durable.
     #[allow(unsafe_code)]
     fn begin_sync(&mut self) {
         self.not_begun = 0;
-        // SAFETY: the descriptor is open, no memory is passed. An error comes again when the file is synced.
+        // SAFETY: the descriptor is open and no memory is passed. Any error resurfaces at the next
+        // fsync.
         unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
 }

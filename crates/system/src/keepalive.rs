@@ -1,17 +1,17 @@
-//! Peers that are gone without a word.
+//! TCP keepalive, for detecting dead peers.
 
 use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// Has the system find out whether a silent peer is still there: after so many seconds it is asked, and three
-/// questions without an answer end the connection. 0 asks nobody. What a listener has, its connections have.
+/// Enables keepalive probes after `seconds` of idle time; three unanswered probes close the
+/// connection. 0 disables them. Accepted sockets inherit their listener's setting.
 ///
 /// # Errors
-/// When the system refuses it.
+/// If the socket option cannot be set.
 pub fn set_keepalive(socket: &SockRef<'_>, seconds: u32) -> io::Result<()> {
-    /// Linux takes no more (`MAX_TCP_KEEPIDLE`).
+    /// The maximum on Linux (`MAX_TCP_KEEPIDLE`).
     const SECONDS_MAX: u64 = 32_767;
     let seconds = u64::from(seconds).min(SECONDS_MAX);
     if seconds == 0 {

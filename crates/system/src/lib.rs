@@ -1,11 +1,11 @@
-//! What nodes, sentinels and tools ask of the operating system alike.
+//! Operating system utilities shared by nodes, sentinels and tools.
 //!
-//! Owns the one way in which a file is replaced ([`replace`], and [`Folder`] for what is written bit by bit), the pid
-//! file, the limit of open files, randomness, what each line of the log has in common, and what
-//! becomes of connections when that limit is reached. Knows no setting.
+//! Provides atomic file replacement ([`replace`], and [`Folder`] for streamed writes), the pid
+//! file, the open file limit and connection rejection at that limit, randomness, and the log format
+//! and context. Independent of the settings.
 //!
-//! **Invariant:** a file that was replaced is the old one or the new one after a crash. Only a file that nothing can take
-//! the place of, since it is mounted by itself, is written over.
+//! **Invariant:** after a crash, a replaced file has either its old or its new contents. Only a
+//! file that cannot be replaced by renaming, such as a bind mount, is overwritten in place.
 
 mod descriptors;
 mod folder;
@@ -25,7 +25,7 @@ pub use replace::{
     follow, is_at, make_private, remove_remains, replace, replace_private, sync_folder,
 };
 
-/// Bytes of a page of memory: 4, 16 or 64 KiB, as the kernel was built.
+/// The page size: 4, 16 or 64 KiB, depending on the kernel build.
 pub fn page_bytes() -> u64 {
     rustix::param::page_size() as u64
 }

@@ -1,11 +1,11 @@
-//! What each line of this process's log has in common: its form, and whose it is. There is one log a process.
+//! The process-wide log format and context fields.
 
 use std::sync::{Mutex, PoisonError};
 
-/// The form of a line.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Legacy,
     /// `name=value name="two words"`
@@ -14,7 +14,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Who logs: for programs that read the logs of many.
+/// Fields that identify this process, for log aggregation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogContext {
     /// The process's address.
@@ -28,7 +28,7 @@ pub struct LogContext {
 static FORMAT: Mutex<LogFormat> = Mutex::new(LogFormat::Legacy);
 static CONTEXT: Mutex<LogContext> = Mutex::new(LogContext { node: None, shard: None, epoch: None });
 
-/// Has lines written in the form that the setting `log-format` names.
+/// Sets the format from the value of `log-format`.
 pub fn set_log_format(name: &str) {
     *FORMAT.lock().unwrap_or_else(PoisonError::into_inner) = match name {
         "json" => LogFormat::Json,
@@ -37,17 +37,17 @@ pub fn set_log_format(name: &str) {
     };
 }
 
-/// The form of a line now.
+/// The current log format.
 pub fn log_format() -> LogFormat {
     *FORMAT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From now on lines say this.
+/// Sets the context of subsequent log lines.
 pub fn set_log_context(context: LogContext) {
     *CONTEXT.lock().unwrap_or_else(PoisonError::into_inner) = context;
 }
 
-/// What a line says of who logs.
+/// The current log context.
 pub fn log_context() -> LogContext {
     CONTEXT.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

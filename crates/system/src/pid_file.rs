@@ -1,15 +1,15 @@
-//! The file that names a process.
+//! The pid file.
 
 use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-/// The process id in a file, which goes when the process ends in order.
+/// A file with the process ID, removed on clean shutdown.
 #[derive(Debug)]
 pub struct PidFile(PathBuf);
 
 impl PidFile {
-    /// Writes the file; an empty path wants none.
+    /// Writes the file, unless the path is empty.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -18,7 +18,7 @@ impl PidFile {
             return Ok(None);
         }
         fs::write(path, format!("{}\n", std::process::id()))?;
-        // The process may go into another folder.
+        // The working directory may change.
         Ok(Some(PidFile(std::path::absolute(path)?)))
     }
 }

@@ -1,19 +1,19 @@
-//! The one source of randomness for names, secrets and seeds.
+//! The source of randomness for IDs, secrets and seeds.
 
 use std::fs::File;
 use std::io::{self, Read};
 
-/// Fills `bytes` with randomness of the system.
+/// Fills `bytes` from the OS random source.
 ///
 /// # Errors
-/// When the system has none to give: `/dev/urandom` is missing.
+/// If `/dev/urandom` cannot be read.
 pub fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     File::open("/dev/urandom")
         .and_then(|mut source| source.read_exact(bytes))
         .map_err(|error| io::Error::new(error.kind(), format!("cannot read /dev/urandom: {error}")))
 }
 
-/// So many random bytes.
+/// Returns `N` random bytes.
 ///
 /// # Errors
 /// See [`fill_random`].

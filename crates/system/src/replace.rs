@@ -1,10 +1,10 @@
-//! Replacing a file as a whole.
+//! Atomic file replacement.
 //!
-//! The new content is written beside the file, made durable, and renamed into its place:
+//! The new content is written to a temporary file, fsynced, and renamed over the original:
 //!
 //! ```text
-//! users.acl      the file; a symbolic link is followed to the file it means
-//! .users.acl.tmp what is to take its place; locked by its writer, so that what a crash has left is told apart
+//! users.acl      the file; a symbolic link is followed to its target
+//! .users.acl.tmp the replacement; locked by its writer, to distinguish it from a crash leftover
 //! ```
 
 use std::fs::{self, File, Metadata, Permissions, TryLockError};
@@ -16,21 +16,21 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-/// How long another process that replaces the same file is waited for: so many times this pause.
+/// Retry count and delay while another process is replacing the same file.
 const TRIES: u32 = 1000;
 const PAUSE: Duration = Duration::from_millis(1);
 /// As many symbolic links as Linux follows.
 const LINKS_MAX: usize = 40;
-/// Readable by its owner alone, until it has the permissions of the file whose place it takes.
+/// Owner-only mode, used until the replaced file's permissions are copied.
 const SECRET: u32 = 0o600;
-/// What programs ask for; the process's umask takes away from it.
+/// The default mode, before the umask is applied.
 const ORDINARY: u32 = 0o666;
 
-/// Replaces a file by one that holds these bytes, with the same permissions and owner, or makes it. When this
-/// returns, the new content is on disk; a crash before that leaves the old one.
+/// Atomically replaces or creates a file, preserving permissions and owner. The new content is
+/// durable on return; an earlier crash leaves the old content.
 ///
-/// A file that is mounted by itself, or whose folder takes no new files, is written over instead. Only then can a
-/// crash of the machine leave a part of it.
+/// A bind-mounted file, or one in an unwritable directory, is overwritten in place. Only then can a
+/// machine crash leave partial content.
 ///
 /// # Errors
 /// When the disk fails, or the file may not be written. The old content is there then.
@@ -38,7 +38,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_or_create(path, bytes, ORDINARY)
 }
 
-/// The same for content with secrets: only the owner can read the file.
+/// Like [`replace`], for secrets: only the owner can read the file.
 ///
 /// # Errors
 /// As for [`replace`].
@@ -47,7 +47,7 @@ pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_or_create(path, bytes, SECRET)
 }
 
-/// Removes the permissions of group and others from a file, or from all files in a folder.
+/// Removes group and other permissions from a file, or from all files in a directory.
 ///
 /// A file that another user owns or that is mounted read-only stays as it is.
 pub fn make_private(path: &Path) {
@@ -73,7 +73,7 @@ fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()>
     }
 }
 
-/// Removes what a crash has left beside a file while it was replaced.
+/// Removes the temporary file left by a crash during a replacement.
 ///
 /// # Errors
 /// When it cannot be removed.
@@ -81,37 +81,37 @@ pub fn remove_remains(path: &Path) -> io::Result<()> {
     remove_if_left(&temporary_of(&follow(path)?))
 }
 
-/// The file that a path means, which need not exist yet: symbolic links to it are followed, so that the links stay.
+/// Resolves symbolic links to a file that may not exist yet, so that replacing it preserves the
+/// links.
 ///
 /// # Errors
-/// When they lead round in a circle.
+/// On a symbolic link loop.
 pub fn follow(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         match fs::read_link(&path) {
             Ok(target) => path = folder_of(&path).join(target),
-            // It is no link, or nothing at all.
+            // Not a link, or missing.
             Err(_) => return Ok(path),
         }
     }
     Err(io::Error::other(format!("{}: too many levels of symbolic links", path.display())))
 }
 
-/// Whether this path still leads to an open file, which others may have moved or removed.
+/// Whether `path` still refers to the open file, which may have been renamed or removed.
 pub fn is_at(file: &File, path: &Path) -> bool {
     let numbers = |found: io::Result<Metadata>| found.ok().map(|file| (file.dev(), file.ino()));
     let open = numbers(file.metadata());
     open.is_some() && open == numbers(fs::metadata(path))
 }
 
-/// Gives a complete and durable file another name, in the place of the one that has it, whose permissions and owner it
-/// takes over.
+/// Renames a complete, durable file over another, copying its permissions and owner.
 pub(crate) fn take_place(from: &Path, to: &Path) -> io::Result<()> {
     if let Ok(old) = fs::metadata(to) {
         resemble(from, &old)?;
     }
     match fs::rename(from, to) {
-        // It is mounted by itself: nothing else can have its name.
+        // A bind-mounted file cannot be renamed over.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
             let mut source = File::open(from)?;
             let length = source.metadata()?.len();
@@ -124,21 +124,21 @@ pub(crate) fn take_place(from: &Path, to: &Path) -> io::Result<()> {
 
 fn replace_whole(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
     let temporary = temporary_of(path);
-    // Held until the end: its lock says that somebody is at work.
+    // Keep it open until the end: its lock marks it as in use.
     let mut file = begin(&temporary, if path.exists() { SECRET } else { new_mode })?;
     let replaced = file
         .write_all(bytes)
         .and_then(|()| file.sync_all())
         .and_then(|()| take_place(&temporary, path));
     if let Err(error) = replaced {
-        // If it stays, the next one who replaces the file removes it.
+        // A leftover is removed by the next replacement.
         let _remains = fs::remove_file(&temporary);
         return Err(error);
     }
     sync_folder(folder_of(path))
 }
 
-/// Makes the names in a folder durable: those of files that were made, and that others are gone.
+/// Fsyncs a directory, making file creations and removals durable.
 ///
 /// # Errors
 /// When the disk fails.
@@ -156,11 +156,11 @@ fn temporary_of(path: &Path) -> PathBuf {
     folder_of(path).join(format!(".{name}.tmp"))
 }
 
-/// Makes a file that nobody else writes to.
+/// Exclusively creates and locks the temporary file.
 fn begin(temporary: &Path, mode: u32) -> io::Result<File> {
     for _ in 0..TRIES {
         match File::options().write(true).create_new(true).mode(mode).open(temporary) {
-            // Before it was locked, another process may have taken it for a left one.
+            // Another process may have removed it as stale before we locked it.
             Ok(file) if is_free(&file) && is_at(&file, temporary) => return Ok(file),
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::AlreadyExists => remove_if_left(temporary)?,
@@ -171,16 +171,17 @@ fn begin(temporary: &Path, mode: u32) -> io::Result<File> {
     Err(io::Error::new(ErrorKind::TimedOut, "another process is replacing the file"))
 }
 
-/// Removes a temporary file, unless somebody is writing it.
+/// Removes a temporary file unless a writer has locked it.
 fn remove_if_left(temporary: &Path) -> io::Result<()> {
     let no_link = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
-    // Kept open, and so locked, until it is gone: who has just made it would take it for free otherwise.
+    // Hold the lock until it is removed. Otherwise a process that just created it could lock and
+    // use it.
     let _locked = match File::options().write(true).custom_flags(no_link).open(temporary) {
         Ok(file) if !is_free(&file) || !is_at(&file, temporary) => return Ok(()),
         Ok(file) => Some(file),
-        // It has just taken its place: what stands there next is somebody else's.
+        // It was just renamed. Any new file at this path belongs to another writer.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        // One that cannot be opened is somebody else's, or a link, and certainly in the way.
+        // It belongs to another user or is a link. Either way it must be removed.
         Err(_) => None,
     };
     match fs::remove_file(temporary) {
@@ -189,12 +190,12 @@ fn remove_if_left(temporary: &Path) -> io::Result<()> {
     }
 }
 
-/// Locks a file, unless another process has. Where the file system knows no locks, nobody has.
+/// Tries to lock a file. Succeeds if the file system does not support locks.
 fn is_free(file: &File) -> bool {
     !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }
 
-/// Whether a file cannot be replaced because of the folder it is in.
+/// Whether the error means that the directory does not allow the replacement.
 fn is_about_the_folder(error: &io::Error) -> bool {
     use ErrorKind::{InvalidFilename, PermissionDenied, ReadOnlyFilesystem};
     matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidFilename)
@@ -204,7 +205,7 @@ fn is_about_the_folder(error: &io::Error) -> bool {
 fn resemble(path: &Path, old: &Metadata) -> io::Result<()> {
     let new = fs::metadata(path)?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-        // Only root gives files away. Others keep the group, if they are in it.
+        // Only root can change the owner. Other users can preserve the group if they are members.
         let _not_permitted = chown(path, Some(old.uid()), Some(old.gid()))
             .or_else(|_| chown(path, None, Some(old.gid())));
     }
@@ -215,7 +216,7 @@ fn resemble(path: &Path, old: &Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes new content over that of a file. A full disk is noticed before anything is lost.
+/// Overwrites a file in place. Preallocates, so that a full disk is detected before data is lost.
 fn write_over(path: &Path, source: &mut dyn Read, length: u64) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     if length > 0

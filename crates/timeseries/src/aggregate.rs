@@ -1,9 +1,9 @@
-//! Aggregators, and what they remember of the samples of a bucket.
+//! Aggregators and their per-bucket state.
 
 use crate::Sample;
 use crate::twa::Weighted;
 
-/// How the samples of a bucket become one. Numbered as in files.
+/// A bucket aggregation function. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Aggregator {
@@ -14,21 +14,21 @@ pub enum Aggregator {
     Count,
     First,
     Last,
-    /// The difference between the largest and the smallest.
+    /// Maximum minus minimum.
     Range,
-    /// Standard deviation of a population, …
+    /// Population standard deviation.
     StdP,
-    /// … of a sample of it.
+    /// Sample standard deviation.
     StdS,
-    /// Variance of a population, …
+    /// Population variance.
     VarP,
-    /// … of a sample of it.
+    /// Sample variance.
     VarS,
-    /// The average over time, as if values changed evenly between two samples.
+    /// Time-weighted average, with linear interpolation between samples.
     Twa,
-    /// How many values are no numbers. The others pass over these.
+    /// Number of NaN values, which the aggregators above skip.
     CountNan,
-    /// How many values there are, numbers or not.
+    /// Number of values, including NaN.
     CountAll,
 }
 
@@ -51,34 +51,35 @@ impl Aggregator {
         (Aggregator::CountAll, "countall", "COUNTALL"),
     ];
 
-    /// The aggregator of this name, in any case.
+    /// Looks up an aggregator by name, ignoring case.
     pub fn from_name(name: &[u8]) -> Option<Aggregator> {
         let is_it = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
         Aggregator::ALL.iter().find(|(_, known, _)| is_it(known)).map(|found| found.0)
     }
 
-    /// The aggregator of this number.
+    /// Looks up an aggregator by its RDB code.
     pub fn from_code(code: u64) -> Option<Aggregator> {
         Aggregator::ALL.iter().map(|known| known.0).find(|known| *known as u64 == code)
     }
 
-    /// Its name.
+    /// The lowercase name.
     pub fn name(self) -> &'static str {
         Aggregator::ALL[self as usize - 1].1
     }
 
-    /// Its name in upper case.
+    /// The uppercase name.
     pub fn upper_name(self) -> &'static str {
         Aggregator::ALL[self as usize - 1].2
     }
 
-    /// Whether it looks at this value. For it, a bucket with others only is empty.
+    /// Whether the aggregator includes this value. A bucket with only excluded values counts as
+    /// empty.
     #[inline]
     pub(crate) fn takes(self, value: f64) -> bool {
         self == Aggregator::CountAll || value.is_nan() == (self == Aggregator::CountNan)
     }
 
-    /// The value of an empty bucket, where its neighbours do not count.
+    /// The value of an empty bucket, when it does not depend on its neighbours.
     pub(crate) fn of_nothing(self) -> f64 {
         match self {
             Aggregator::Sum | Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => {
@@ -88,13 +89,13 @@ impl Aggregator {
         }
     }
 
-    /// Whether values of several series at one time can be reduced by it.
+    /// Whether the aggregator can reduce across series.
     pub fn reduces(self) -> bool {
         !matches!(self, Aggregator::First | Aggregator::Last | Aggregator::Twa)
     }
 }
 
-/// A bucket that is being filled.
+/// The accumulator of an open bucket.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Aggregation {
     aggregator: Aggregator,
@@ -126,7 +127,7 @@ enum State {
     Weighted(Weighted),
 }
 
-/// A number that files have of an aggregation.
+/// A serialized field of an aggregation's state.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[allow(missing_docs)]
 pub enum Part {
@@ -134,12 +135,12 @@ pub enum Part {
     Number(u64),
 }
 
-/// A context that no aggregation could have.
+/// The serialized aggregation state is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidContext;
 
 impl Aggregation {
-    /// An empty bucket. Only the average over time asks whether samples come newest first.
+    /// Creates an empty accumulator. `reverse` matters only for the time-weighted average.
     pub fn new(aggregator: Aggregator, reverse: bool) -> Aggregation {
         let state = match aggregator {
             Aggregator::Min | Aggregator::Max | Aggregator::Range => {
@@ -157,18 +158,18 @@ impl Aggregation {
         Aggregation { aggregator, state }
     }
 
-    /// What it computes.
+    /// The aggregation function.
     pub fn aggregator(&self) -> Aggregator {
         self.aggregator
     }
 
-    /// Takes a sample that its aggregator looks at.
+    /// Adds a sample, which the aggregator must accept.
     #[inline(always)]
     pub fn add(&mut self, sample: Sample) {
         let value = sample.value;
         match &mut self.state {
             State::Extremes { max, min } => {
-                // A maximum does not keep the minimum, so that files are the same.
+                // `Max` does not track the minimum, so the serialized state matches Redis's.
                 if self.aggregator != Aggregator::Min && value > *max {
                     *max = value;
                 }
@@ -190,7 +191,7 @@ impl Aggregation {
                 *count += 1.0;
                 let overflows = sum.abs() > f64::MAX - value.abs() && (*sum < 0.0) == (value < 0.0);
                 if *has_overflowed || overflows {
-                    // From here on the mean itself is kept.
+                    // From here on, store the running mean instead of the sum.
                     let mean = if *has_overflowed {
                         *sum * ((*count - 1.0) / *count)
                     } else {
@@ -211,12 +212,12 @@ impl Aggregation {
         }
     }
 
-    /// Takes those of these samples that its aggregator looks at.
+    /// Adds the samples that the aggregator accepts.
     pub(crate) fn add_all(&mut self, samples: &[Sample]) {
         if let State::Mean { sum, count, has_overflowed: false } = &mut self.state {
             let add = |(sum, size), one: &Sample| (sum + one.value, size + one.value.abs());
             let (total, size) = samples.iter().fold((*sum, sum.abs()), add);
-            // Then no sum on the way was near an overflow, and all are numbers.
+            // No partial sum came close to overflowing, and no value is NaN.
             if size < f64::MAX / 2.0 {
                 (*sum, *count) = (total, *count + samples.len() as f64);
                 return;
@@ -229,7 +230,7 @@ impl Aggregation {
         *self = copy;
     }
 
-    /// The value of what it has taken, if that has one.
+    /// The aggregate so far, if defined.
     pub fn value(&self) -> Option<f64> {
         match &self.state {
             State::Extremes { max, min } => Some(match self.aggregator {
@@ -257,17 +258,17 @@ impl Aggregation {
         }
     }
 
-    /// Begins the next bucket.
+    /// Resets the state for the next bucket.
     pub fn reset(&mut self) {
         match &mut self.state {
-            // Redis keeps the last value, and has it in files.
+            // Redis retains and serializes the last value.
             State::Total(_) if self.aggregator == Aggregator::Last => {}
             State::Weighted(weighted) => *weighted = Weighted::new(weighted.is_reverse()),
             _ => *self = Aggregation::new(self.aggregator, false),
         }
     }
 
-    /// What the average over time needs to know of its neighbours.
+    /// The state of a time-weighted average, which needs the neighbouring samples.
     pub(crate) fn weighted(&mut self) -> Option<&mut Weighted> {
         match &mut self.state {
             State::Weighted(weighted) => Some(weighted),
@@ -275,7 +276,7 @@ impl Aggregation {
         }
     }
 
-    /// What files have of it.
+    /// Serializes the state.
     pub fn parts(&self) -> Vec<Part> {
         use Part::{Double, Number};
         match self.state {
@@ -292,10 +293,10 @@ impl Aggregation {
         }
     }
 
-    /// One from a file, whose parts `next` reads: doubles where it is given true.
+    /// Deserializes the state. `next(true)` must read a double and `next(false)` an integer.
     ///
     /// # Errors
-    /// What `next` returns, or that there is no such context.
+    /// If `next` fails or the state is invalid.
     pub fn load<E: From<InvalidContext>>(
         aggregator: Aggregator,
         mut next: impl FnMut(bool) -> Result<Part, E>,

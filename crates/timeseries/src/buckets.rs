@@ -1,4 +1,4 @@
-//! One sample for each bucket of time.
+//! Aggregation into time buckets.
 
 use crate::Sample;
 use crate::aggregate::{Aggregation, Aggregator};
@@ -6,22 +6,22 @@ use crate::query::Query;
 use crate::series::Series;
 use crate::twa::value_at;
 
-/// How samples are put into buckets.
+/// Bucketing options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Buckets {
-    /// What becomes of the samples of one.
+    /// The aggregation function.
     pub aggregator: Aggregator,
-    /// How long one lasts; not 0.
+    /// Bucket duration. Must not be 0.
     pub duration: u64,
-    /// A time at which one begins.
+    /// The timestamp that bucket starts are aligned to.
     pub align: u64,
-    /// Which of its times is told.
+    /// The timestamp reported for a bucket.
     pub stamp: BucketStamp,
-    /// Whether those without samples are told, too.
+    /// Whether empty buckets are reported.
     pub empty: bool,
 }
 
-/// Which time stands for a bucket.
+/// The `BUCKETTIMESTAMP` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum BucketStamp {
@@ -44,18 +44,18 @@ impl Buckets {
     }
 }
 
-/// When the bucket of some time begins. A first bucket may begin before 0: the number wraps.
+/// Start of the bucket containing `time`. Wraps around if the first bucket starts before 0.
 pub fn bucket_start(time: u64, duration: u64, align: u64) -> u64 {
     let since = time.wrapping_sub(align) as i64;
     time.wrapping_sub(since.rem_euclid(duration as i64) as u64)
 }
 
-/// The same for people: times begin at 0.
+/// Clamps a wrapped negative timestamp to 0.
 pub(crate) fn no_less_than_zero(time: u64) -> u64 {
     if (time as i64) < 0 { 0 } else { time }
 }
 
-/// Buckets without samples, between others.
+/// A run of empty buckets.
 #[derive(Debug, Clone, Copy)]
 struct Gap {
     next: u64,
@@ -66,13 +66,13 @@ struct Gap {
 #[derive(Debug, Clone, Copy)]
 enum GapValue {
     Same(f64),
-    /// On the line between two samples.
+    /// Interpolated linearly between two samples.
     Between(Sample, Sample),
 }
 
-/// Where samples come from.
+/// A source of samples.
 pub(crate) trait Source: Iterator<Item = Sample> {
-    /// Some of the next samples, as far as they ascend, lie before this time and are at hand together.
+    /// Takes a run of already decoded, ascending samples before `end`. May be empty.
     fn take_before(&mut self, _end: u64) -> &[Sample] {
         &[]
     }
@@ -80,24 +80,24 @@ pub(crate) trait Source: Iterator<Item = Sample> {
 
 impl<I: Iterator<Item = Sample>, F: FnMut(&Sample) -> bool> Source for std::iter::Filter<I, F> {}
 
-/// The samples of a series in buckets.
+/// An iterator over aggregated buckets.
 pub(crate) struct Bucketed<'a, I> {
     series: &'a Series,
     query: &'a Query,
     buckets: Buckets,
     samples: I,
     aggregation: Aggregation,
-    /// When the bucket that is being filled begins and ends.
+    /// Start and end of the open bucket.
     bucket: Option<(u64, u64)>,
     gap: Option<Gap>,
-    /// The value before a gap, which empty buckets repeat if the last one counts.
+    /// The value before a gap, which `last` repeats for empty buckets.
     older: f64,
     has_begun: bool,
 }
 
 impl<'a, I: Source> Bucketed<'a, I> {
     pub(crate) fn new(series: &'a Series, query: &'a Query, buckets: Buckets, samples: I) -> Self {
-        // Whatever the order in which samples come, the first is the oldest.
+        // `first` always means oldest, regardless of iteration order.
         let aggregator = match buckets.aggregator {
             Aggregator::First if query.reverse => Aggregator::Last,
             Aggregator::Last if query.reverse => Aggregator::First,
@@ -117,7 +117,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         }
     }
 
-    /// Whether times before the first sample and after the last are told as well.
+    /// Whether empty buckets before the first sample and after the last are reported.
     fn fills_edges(&self) -> bool {
         self.buckets.empty && self.buckets.aggregator == Aggregator::Twa
     }
@@ -159,7 +159,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         self.aggregation.add(first);
     }
 
-    /// Ends a bucket because this sample belongs to another.
+    /// Closes the open bucket and starts the one containing `sample`.
     fn next_bucket(&mut self, (start, end): (u64, u64), sample: Sample) -> Sample {
         let last = self.aggregation.weighted().map(|weighted| {
             weighted.close(sample);
@@ -190,7 +190,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
     }
 
     fn told(&self, start: u64) -> Sample {
-        // It has taken a sample, so it has a value.
+        // The bucket has a sample, so it has a value.
         let value = self.aggregation.value().unwrap_or(f64::NAN);
         Sample { time: self.buckets.stamp(start), value }
     }
@@ -209,8 +209,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
         let told = self.told(start);
         if self.fills_edges() {
             let duration = self.buckets.duration;
-            // From the time that was told, as in Redis: with another stamp than the start the first of
-            // these buckets is left out.
+            // As in Redis, start from the reported timestamp. If that is not the bucket start, the
+            // first empty bucket may be skipped.
             let last = self.buckets.start(told.time);
             self.gap = if self.query.reverse {
                 let end = self.buckets.start(self.query.from);
@@ -223,7 +223,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         told
     }
 
-    /// The empty buckets from one to another, in the order of the query.
+    /// The empty buckets from `first` to `last`, in query order.
     fn gap(&self, first: u64, last: u64) -> Option<Gap> {
         let value = if self.buckets.aggregator == Aggregator::Twa {
             let time = first.max(self.query.from);

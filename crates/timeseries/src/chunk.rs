@@ -1,20 +1,20 @@
-//! A piece of a series, in one of two encodings.
+//! Compressed and uncompressed chunks of a series.
 
 use crate::Sample;
 use crate::gorilla::{Gorilla, Reader, StoredGorilla};
 use crate::plain::Plain;
 use crate::policy::{Blocked, Placed, Policy};
 
-/// How chunks hold their samples. Numbered as in files.
+/// The chunk encoding. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
-    /// 16 bytes each.
+    /// 16 bytes per sample.
     Plain = 1,
-    /// As many bits as the changes from one to the next need.
+    /// Gorilla compression.
     Compressed = 2,
 }
 
-/// Some consecutive samples.
+/// A run of consecutive samples.
 #[derive(Debug, Clone)]
 #[allow(missing_docs)]
 pub enum Chunk {
@@ -22,7 +22,7 @@ pub enum Chunk {
     Gorilla(Gorilla),
 }
 
-/// A chunk as files have it.
+/// A chunk's serialized form.
 #[derive(Debug, Clone)]
 #[allow(missing_docs)]
 pub enum StoredChunk<B> {
@@ -30,7 +30,7 @@ pub enum StoredChunk<B> {
     Gorilla(StoredGorilla<B>),
 }
 
-/// What is told about a chunk.
+/// Chunk statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct ChunkInfo {
@@ -64,7 +64,7 @@ impl Chunk {
         }
     }
 
-    /// 0 if there is none.
+    /// The first timestamp, or 0 if the chunk is empty.
     #[inline]
     pub(crate) fn first_time(&self) -> u64 {
         match self {
@@ -80,12 +80,12 @@ impl Chunk {
         }
     }
 
-    /// The bytes that it may fill before the next one begins.
+    /// The chunk's capacity in bytes.
     pub(crate) fn size_bytes(&self) -> usize {
         of_either!(self, chunk => chunk.size_bytes())
     }
 
-    /// The bytes that it takes.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         of_either!(self, chunk => chunk.heap_bytes())
     }
@@ -103,7 +103,7 @@ impl Chunk {
         of_either!(self, chunk => chunk.remove(from, to))
     }
 
-    /// Takes the newer half out.
+    /// Splits off the newer half.
     pub(crate) fn split(&mut self) -> Chunk {
         match self {
             Chunk::Plain(chunk) => Chunk::Plain(chunk.split()),
@@ -123,7 +123,7 @@ impl Chunk {
         ChunkInfo { times, samples: self.len(), size_bytes: self.size_bytes() }
     }
 
-    /// As files have it.
+    /// Returns the serialized form.
     pub fn stored(&self) -> StoredChunk<Vec<u8>> {
         match self {
             Chunk::Plain(chunk) => StoredChunk::Plain {
@@ -136,7 +136,7 @@ impl Chunk {
         }
     }
 
-    /// A chunk from elsewhere, if it holds what it says.
+    /// Validates and loads a serialized chunk.
     pub(crate) fn load(stored: &StoredChunk<&[u8]>, size_max: usize) -> Option<Chunk> {
         match stored {
             StoredChunk::Plain { count, size_bytes, data, .. } => {
@@ -147,7 +147,7 @@ impl Chunk {
     }
 }
 
-/// What is left to read of a chunk.
+/// A cursor over a chunk's samples.
 #[derive(Debug, Clone)]
 pub(crate) enum ChunkReader<'a> {
     Plain(&'a [Sample]),
@@ -155,7 +155,7 @@ pub(crate) enum ChunkReader<'a> {
 }
 
 impl ChunkReader<'_> {
-    /// Appends the next samples, at most `count`. False if there was none.
+    /// Appends up to `count` samples. Returns false if none remain.
     pub(crate) fn fill(&mut self, count: usize, samples: &mut Vec<Sample>) -> bool {
         let before = samples.len();
         match self {

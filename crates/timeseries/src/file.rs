@@ -1,4 +1,4 @@
-//! A series in the parts that Redis's module writes it in, in all versions of that form.
+//! RDB serialization of a series, for all encoding versions of Redis's module.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -12,7 +12,7 @@ use crate::series::{
 };
 use crate::{Sample, is_chunk_size};
 
-// What each version has brought.
+// The encoding version that introduced each feature.
 const WITH_ENCODING: u64 = 1;
 const WITH_CHUNKS: u64 = 2;
 const WITH_POLICY: u64 = 3;
@@ -30,7 +30,7 @@ const DAMAGED: InvalidParts = InvalidParts("a time series");
 
 impl From<InvalidContext> for InvalidParts {
     fn from(_: InvalidContext) -> Self {
-        InvalidParts("what a compaction rule has gathered")
+        InvalidParts("a compaction rule's state")
     }
 }
 
@@ -43,9 +43,9 @@ impl From<InvalidSeries> for InvalidParts {
 impl Series {
     /// The name of the type in Redis's module.
     pub const TYPE: &'static str = "TSDB-TYPE";
-    /// The version of the form in which it is written, …
+    /// The encoding version used for writing.
     pub const VERSION: u64 = 8;
-    /// … and the newest that is read.
+    /// The newest encoding version that can be read.
     pub const VERSION_READ_MAX: u64 = 9;
 
     /// Writes the series at this key.
@@ -74,19 +74,19 @@ impl Series {
         self.chunks().for_each(|chunk| save_chunk(chunk, out));
     }
 
-    /// Reads what was written in this version of the form.
+    /// Deserializes a series in this encoding version.
     ///
     /// # Errors
-    /// When these are not the parts of a series.
+    /// If the payload is not a valid series.
     pub fn read<R: ReadParts>(version: u64, input: &mut R) -> Result<Series, R::Error> {
-        // The key that it was at: it may come to another one.
+        // Skip the original key: the series may be restored under another.
         input.string()?;
         let retention = input.number()?;
         let size = input.number()?;
         let size = if version < WITH_CHUNKS { size.saturating_mul(BYTES_PER_SAMPLE) } else { size };
         let encoding = match if version < WITH_ENCODING { 1 } else { input.number()? } {
             1 => Encoding::Plain,
-            // Without a word about it chunks are compressed.
+            // The default encoding is compressed.
             0 | 2 => Encoding::Compressed,
             _ => return Err(DAMAGED.into()),
         };
@@ -123,7 +123,7 @@ impl Series {
             let mut series = Series::new(settings, labels);
             for _ in 0..input.number()? {
                 let sample = Sample { time: input.number()?, value: input.double()? };
-                series.add(sample, Policy::Last).expect("this policy refuses nothing");
+                series.add(sample, Policy::Last).expect("the LAST policy accepts duplicates");
             }
             *series.rules_mut() = rules;
             return Ok(series);
@@ -137,7 +137,7 @@ impl Series {
     }
 }
 
-/// The size itself, if chunks may have it: some old versions let them have any.
+/// Rounds to a valid chunk size. Some old versions allowed any size.
 fn nearest_size(bytes: u64) -> u32 {
     let size = bytes.clamp(CHUNK_BYTES_MIN.into(), CHUNK_BYTES_MAX.into()) as u32 / 8 * 8;
     debug_assert!(is_chunk_size(size), "the limits are multiples of 8");
@@ -170,7 +170,7 @@ fn read_rule<R: ReadParts>(version: u64, input: &mut R) -> Result<Rule, R::Error
     Ok(Rule { dest, duration, align, aggregation, bucket })
 }
 
-/// What a rule has gathered. Some parts came later, and some have gone.
+/// Reads a rule's aggregation state, whose fields vary by version.
 fn read_aggregation<R: ReadParts>(
     version: u64,
     aggregator: Aggregator,
@@ -181,7 +181,7 @@ fn read_aggregation<R: ReadParts>(
         Aggregator::Avg => version < WITH_OVERFLOW,
         _ => false,
     };
-    // The parts first: the reader's errors are not those of the aggregation.
+    // Save reader errors separately: their type differs from the aggregation's error.
     let mut error = None;
     let loaded = Aggregation::load::<InvalidContext>(aggregator, |is_double| {
         let part = match is_double {
@@ -289,7 +289,7 @@ fn numbers<R: ReadParts, const N: usize>(input: &mut R) -> Result<[u64; N], R::E
 mod tests {
     use super::*;
 
-    /// The parts of a series, as a test can change them.
+    /// A serialized field that tests can modify.
     #[derive(Debug, Clone, PartialEq)]
     enum Written {
         Number(u64),
@@ -414,7 +414,7 @@ mod tests {
         assert_eq!((series.len(), series.newest().value), (2, 2.5));
         assert_eq!(series.settings().chunk_bytes, 360 * 16);
         assert_eq!(series.rules()[0].latest(), Some(Sample { time: 0, value: 7.0 }));
-        // A size that no chunk may have now; a rule for the smallest, with a part that has gone.
+        // A chunk size that is no longer valid, and a `min` rule with an obsolete field.
         let mut fifth = vec![
             text("k"),
             Number(0),

@@ -1,13 +1,14 @@
-//! A chunk in which times and values take as few bits as their changes need, bit for bit as in Redis.
+//! Gorilla-compressed chunks, bit-compatible with Redis.
 //!
-//! The first sample lies in the header. Each other one is, from the lowest bit of 64-bit words on:
+//! The first sample is in the header. The others are packed into 64-bit words, least significant
+//! bit first:
 //!
 //! ```text
-//! time, by how much its distance from the one before changed:
-//!   0                   not at all
+//! timestamp, as a delta of deltas:
+//!   0                   same delta
 //!   1{n} 0 (n 1 to 5)   5, 8, 11, 15 or 32 bits, signed
 //!   111111              64 bits
-//! value, as exclusive or with the one before:
+//! value, XORed with the previous value:
 //!   0                   the same
 //!   1 0                 the bits of the last window
 //!   1 1 leading (5) length - 1 (6)   the bits of a new window
@@ -16,19 +17,19 @@
 use crate::Sample;
 use crate::policy::{Blocked, Placed, Policy};
 
-/// By so many bytes a chunk grows that must take a late sample.
+/// Growth increment for a full chunk that receives an out-of-order sample.
 const GROWTH_BYTES: u32 = 32;
 const WORD_BYTES: u32 = 8;
-/// Bits for a change of distance, by how many ones announce it.
+/// Width of the delta of deltas, indexed by the number of prefix ones.
 const DELTA_BITS: [u32; 7] = [0, 5, 8, 11, 15, 32, 64];
 const LEADING_MAX: u32 = 31;
-/// Larger than any real one: the first value that changes opens a window.
+/// Exceeds any valid leading-zero count, so the first changed value opens a window.
 const NO_WINDOW: u8 = 32;
 
 /// A compressed chunk.
 #[derive(Debug, Clone)]
 pub struct Gorilla {
-    /// Only as many as have bits; the rest, up to the size, would be zeros.
+    /// Only the words in use. The rest of the chunk is implicitly zero.
     words: Vec<u64>,
     size_bytes: u32,
     bits: u32,
@@ -40,7 +41,7 @@ pub struct Gorilla {
     trailing: u8,
 }
 
-/// A compressed chunk as files have it.
+/// A compressed chunk's serialized form.
 #[derive(Debug, Clone)]
 #[allow(missing_docs)]
 pub struct StoredGorilla<B> {
@@ -54,7 +55,7 @@ pub struct StoredGorilla<B> {
     pub last_value: u64,
     pub leading: u64,
     pub trailing: u64,
-    /// As many bytes as the size says.
+    /// Exactly `size_bytes` long.
     pub data: B,
 }
 
@@ -94,7 +95,7 @@ impl Gorilla {
         self.words.capacity() * WORD_BYTES as usize
     }
 
-    /// Appends a sample that is newer than all others. False if there is no room for it.
+    /// Appends a sample newer than all others. Returns false if the chunk is full.
     pub(crate) fn append(&mut self, sample: Sample) -> bool {
         if self.count == 0 {
             (self.first, self.last, self.last_delta, self.count) = (sample, sample, 0, 1);
@@ -142,7 +143,7 @@ impl Gorilla {
         true
     }
 
-    /// Appends a sample, whatever room that takes.
+    /// Appends a sample, growing the chunk as needed.
     fn append_growing(&mut self, sample: Sample) {
         while !self.append(sample) {
             self.size_bytes += GROWTH_BYTES;
@@ -179,7 +180,7 @@ impl Gorilla {
         self.bits += len;
     }
 
-    /// Doubles the room until it is the chunk's size, so that short series stay small.
+    /// Doubles the allocation up to the chunk size, so that short series stay small.
     fn make_words(&mut self, count: usize) {
         if self.words.capacity() < count {
             let most = self.size_bytes.div_ceil(WORD_BYTES) as usize;
@@ -189,7 +190,7 @@ impl Gorilla {
         self.words.resize(count, 0);
     }
 
-    /// Puts a sample where its time belongs. All that follows is written anew.
+    /// Inserts or updates a sample by re-encoding the chunk.
     pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Placed, Blocked> {
         let mut new = Gorilla::new(self.size_bytes);
         new.words.reserve_exact(self.words.len() + 2);
@@ -219,7 +220,7 @@ impl Gorilla {
         Ok(placed)
     }
 
-    /// Removes the samples of these times; tells how many there were.
+    /// Removes the samples in `from..=to`. Returns the number removed.
     pub(crate) fn remove(&mut self, from: u64, to: u64) -> usize {
         let mut new = Gorilla::new(self.size_bytes);
         for sample in self.reader().filter(|sample| sample.time < from || sample.time > to) {
@@ -230,7 +231,7 @@ impl Gorilla {
         removed as usize
     }
 
-    /// Takes the newer half out.
+    /// Splits off the newer half.
     pub(crate) fn split(&mut self) -> Gorilla {
         let (mut older, mut newer) = (Gorilla::new(self.size_bytes), Gorilla::new(self.size_bytes));
         let kept = self.count - self.count / 2;
@@ -243,8 +244,8 @@ impl Gorilla {
         newer
     }
 
-    /// Gives up what a half of a chunk has too much. To the byte as Redis does it: sizes decide when a
-    /// chunk is split again.
+    /// Releases unused capacity after a split. Matches Redis exactly, since sizes determine later
+    /// splits.
     fn trim(&mut self) {
         let excess = (self.size_bytes * 8 - self.bits) / 8;
         if excess > 1 {
@@ -268,7 +269,7 @@ impl Gorilla {
         }
     }
 
-    /// As files have it.
+    /// Returns the serialized form.
     pub(crate) fn stored(&self) -> StoredGorilla<Vec<u8>> {
         let mut data: Vec<u8> = self.words.iter().flat_map(|word| word.to_le_bytes()).collect();
         data.resize(self.size_bytes(), 0);
@@ -287,7 +288,7 @@ impl Gorilla {
         }
     }
 
-    /// A chunk from elsewhere, if it holds what it says. Reads all of it.
+    /// Loads a serialized chunk, validating it by decoding every sample.
     pub(crate) fn load(stored: &StoredGorilla<&[u8]>, size_max: usize) -> Option<Gorilla> {
         let size_bytes = u32::try_from(stored.size_bytes).ok()?;
         let bits = u32::try_from(stored.bits).ok()?;
@@ -296,7 +297,7 @@ impl Gorilla {
             && size_bytes as usize <= size_max
             && size_bytes.is_multiple_of(WORD_BYTES)
             && bits <= size_bytes * 8
-            // Each sample but the first takes two bits.
+            // Each sample after the first takes at least two bits.
             && count.saturating_sub(1) <= bits / 2
             && stored.leading <= u64::from(NO_WINDOW)
             && stored.trailing <= 64;
@@ -322,7 +323,7 @@ impl Gorilla {
         chunk.is_sound().then_some(chunk)
     }
 
-    /// Whether the bits end where they should, in ascending times, at the last sample.
+    /// Whether timestamps ascend and the bit stream ends in the state that the header records.
     fn is_sound(&self) -> bool {
         let mut reader = self.reader();
         let mut before: Option<u64> = None;
@@ -349,7 +350,7 @@ impl Gorilla {
     }
 }
 
-/// How many ones announce a change of distance.
+/// Number of prefix ones for a delta of deltas.
 fn ones_for(change: i64) -> u32 {
     let fits = |bits: &u32| (change << (64 - bits)) >> (64 - bits) == change;
     match change {
@@ -390,11 +391,11 @@ impl Reader<'_> {
         *self = reader;
     }
 
-    /// A sample that is not the first.
+    /// Decodes a sample after the first.
     #[inline(always)]
     fn read(&mut self) -> Sample {
         let head = self.peek(self.at);
-        // Most are as far from the last one as that was, and in its window: then these 64 bits have all.
+        // Fast path: same delta and same window, so these 64 bits hold the whole sample.
         if head & 0b111 == 0b010 && (1..=61).contains(&self.length) {
             self.time = self.time.wrapping_add(self.delta as u64);
             self.value ^= (head >> 3 & u64::MAX >> (64 - self.length)) << self.trailing;
@@ -413,7 +414,7 @@ impl Reader<'_> {
         Sample { time: self.time, value: f64::from_bits(self.value) }
     }
 
-    /// The next 64 bits, with zeros behind the end.
+    /// The next 64 bits, zero-padded past the end.
     #[inline]
     fn peek(&self, at: usize) -> u64 {
         let (word, shift) = (at / 64, at % 64);
@@ -428,7 +429,7 @@ impl Reader<'_> {
         let ones = head.trailing_ones().min(6);
         let bits = DELTA_BITS[ones as usize];
         let skip = if ones == 6 { 6 } else { ones + 1 };
-        // What is announced by five ones at most lies in the same 64 bits.
+        // With at most five prefix ones, the data is within the same 64 bits.
         let data = if ones == 6 { self.peek(self.at + 6) } else { head >> skip };
         let change = ((data << (64 - bits)) as i64) >> (64 - bits);
         self.delta = self.delta.wrapping_add(change);

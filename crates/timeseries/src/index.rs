@@ -1,4 +1,4 @@
-//! Which series have which labels.
+//! An inverted index from labels to series.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use roaring::RoaringBitmap;
 use crate::matcher::{Matcher, Test};
 use crate::series::Label;
 
-/// The keys of series by their labels. Series have numbers in it, so that a label's are a bitmap.
+/// Maps labels to series keys. Each series has an ID, so posting lists are bitmaps.
 ///
-/// Whoever adds a series with a label removes it with the same labels, before the key holds anything else.
+/// The caller must remove a series with the labels it was inserted with, before the key is reused.
 #[derive(Debug, Default)]
 pub struct LabelIndex {
     numbers: BTreeMap<Arc<[u8]>, u32>,
@@ -27,17 +27,17 @@ struct Series {
 }
 
 impl LabelIndex {
-    /// How many series there are.
+    /// Number of indexed series.
     pub fn len(&self) -> usize {
         self.numbers.len()
     }
 
-    /// Whether there is none.
+    /// Whether the index is empty.
     pub fn is_empty(&self) -> bool {
         self.numbers.is_empty()
     }
 
-    /// The series at this key has these labels. Without labels nobody finds it.
+    /// Indexes a series. One without labels is skipped.
     pub fn insert(&mut self, key: &[u8], labels: &[Label]) {
         if labels.is_empty() {
             return;
@@ -45,7 +45,7 @@ impl LabelIndex {
         let key: Arc<[u8]> = key.into();
         let number = self.free.pop().unwrap_or_else(|| {
             self.keys.push(None);
-            u32::try_from(self.keys.len() - 1).expect("four billion series have no room")
+            u32::try_from(self.keys.len() - 1).expect("series IDs fit in u32")
         });
         let known = self.numbers.insert(key.clone(), number);
         assert!(known.is_none(), "a key was indexed twice");
@@ -57,7 +57,7 @@ impl LabelIndex {
         }
     }
 
-    /// The series at this key, which had these labels, is gone.
+    /// Removes a series that was indexed with these labels.
     pub fn remove(&mut self, key: &[u8], labels: &[Label]) {
         let Some(number) = self.numbers.remove(key) else { return };
         self.keys[number as usize] = None;
@@ -77,8 +77,8 @@ impl LabelIndex {
         }
     }
 
-    /// The keys of the series that fit all matchers, ascending. One of these is positive, or nothing fits.
-    /// Without matchers all fit.
+    /// The sorted keys of the series that satisfy all matchers. Returns all keys if there are no
+    /// matchers, and none if no matcher is positive.
     pub fn find(&self, matchers: &[Matcher]) -> Vec<Arc<[u8]>> {
         if matchers.is_empty() {
             return self.numbers.keys().cloned().collect();
@@ -105,7 +105,7 @@ impl LabelIndex {
         keys
     }
 
-    /// The series that the matcher names, whether it wants them or not.
+    /// The series with the matcher's label or values, ignoring negation.
     fn named_by(&self, matcher: &Matcher) -> RoaringBitmap {
         let Some(series) = self.labels.get(&matcher.label) else { return RoaringBitmap::new() };
         match &matcher.test {
@@ -119,7 +119,7 @@ impl LabelIndex {
     }
 }
 
-/// What the map has for a name, made if there is nothing. Copies the name only then.
+/// Gets or inserts an entry, copying the name only on insertion.
 fn entry<'m, V: Default>(map: &'m mut BTreeMap<Box<[u8]>, V>, name: &[u8]) -> &'m mut V {
     if !map.contains_key(name) {
         map.insert(name.into(), V::default());

@@ -1,11 +1,11 @@
-//! Time series: samples in compressed chunks, their aggregation, and the labels that find them.
+//! Time series: compressed sample chunks, aggregation and a label index.
 //!
-//! Owns what a series is and what can be asked of it. Knows no key but by its name, no reply and no
-//! clock: retention counts from the newest sample. Chunks have the bits that Redis's time series have,
-//! so files and `DUMP` payloads are copies of what lies in memory.
+//! Implements the series type and its queries. It treats keys only as names and is independent of
+//! replies and clocks: retention is relative to the newest sample. Chunks are bit-compatible with
+//! Redis's, so files and `DUMP` payloads copy them directly.
 //!
-//! **Invariants:** the samples of a series have different times, in ascending order. A chunk that came
-//! from outside has been read to its end once, so reading it again cannot fail.
+//! **Invariants:** timestamps in a series are strictly ascending. A loaded chunk has been fully
+//! decoded once, so later reads cannot fail.
 
 mod aggregate;
 mod buckets;
@@ -41,7 +41,7 @@ pub use series::{
     Revised, Series, Settings, StoredSeries, is_chunk_size,
 };
 
-/// A value at a time.
+/// A timestamped value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Sample {
     /// Milliseconds, usually since 1970.

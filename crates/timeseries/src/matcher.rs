@@ -1,8 +1,8 @@
-//! `label=value` and its relatives, as `FILTER` has them.
+//! The label matchers of `FILTER`, such as `label=value`.
 
 use crate::series::Label;
 
-/// What a series' labels must be like.
+/// A condition on a series' labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Matcher {
     pub(crate) label: Box<[u8]>,
@@ -11,18 +11,18 @@ pub struct Matcher {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Test {
-    /// `l=v`, `l=(v,w)`: it has one of these values.
+    /// `l=v`, `l=(v,w)`: the label has one of these values.
     OneOf(Vec<Box<[u8]>>),
-    /// `l!=v`, `l!=(v,w)`: it has none of them, and perhaps no such label.
+    /// `l!=v`, `l!=(v,w)`: the label is absent or has none of these values.
     NoneOf(Vec<Box<[u8]>>),
-    /// `l!=`: there is such a label.
+    /// `l!=`: the label is present.
     Present,
-    /// `l=`: there is none.
+    /// `l=`: the label is absent.
     Absent,
 }
 
 impl Matcher {
-    /// Reads a matcher.
+    /// Parses a matcher.
     pub fn parse(text: &[u8]) -> Option<Matcher> {
         let has = |operator: &[u8]| text.windows(operator.len()).any(|part| part == operator);
         let is_negative = has(b"!=");
@@ -30,7 +30,7 @@ impl Matcher {
         if !is_negative && !has(b"=") {
             return None;
         }
-        // Each of the operator's characters separates, wherever it stands: that is how Redis reads.
+        // As in Redis, each character of the operator is a separator wherever it occurs.
         let separators: &[u8] = match (is_negative, is_list) {
             (true, true) => b"!=(",
             (true, false) => b"!=",
@@ -53,7 +53,7 @@ impl Matcher {
         Some(Matcher { label: label.into(), test })
     }
 
-    /// Whether a series with these labels fits.
+    /// Whether these labels match.
     pub fn admits(&self, labels: &[Label]) -> bool {
         let mut values =
             labels.iter().filter(|label| label.name == self.label).map(|label| &label.value);
@@ -65,7 +65,7 @@ impl Matcher {
         }
     }
 
-    /// Whether it names values that are wanted. A filter needs one that does.
+    /// Whether the matcher requires specific values. A filter needs at least one such matcher.
     pub fn is_positive(&self) -> bool {
         matches!(self.test, Test::OneOf(_))
     }

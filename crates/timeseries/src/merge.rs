@@ -1,4 +1,4 @@
-//! Several series as one: the values of each time are reduced.
+//! K-way merge of series, reducing the values at each timestamp.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,12 +9,12 @@ use crate::aggregate::{Aggregation, Aggregator};
 /// The samples of several series, reduced, oldest first.
 pub struct Merged<I> {
     sources: Vec<I>,
-    /// The next sample of each source: its time, which source, its value.
+    /// Each source's next sample: timestamp, source index and value bits.
     next: BinaryHeap<Reverse<(u64, usize, u64)>>,
     aggregation: Aggregation,
 }
 
-/// Merges samples that come oldest first.
+/// Merges sources that are in ascending time order.
 pub fn merge<I: Iterator<Item = Sample>>(sources: Vec<I>, reducer: Aggregator) -> Merged<I> {
     let next = BinaryHeap::with_capacity(sources.len());
     let mut merged = Merged { sources, next, aggregation: Aggregation::new(reducer, false) };
@@ -41,7 +41,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Merged<I> {
         {
             self.next.pop();
             self.advance(source);
-            // An empty bucket of one series says nothing about the others.
+            // One series' empty bucket (NaN) must not affect the others.
             let sample = Sample { time, value: f64::from_bits(bits) };
             if self.aggregation.aggregator().takes(sample.value) {
                 self.aggregation.add(sample);

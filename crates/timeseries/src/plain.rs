@@ -31,7 +31,7 @@ impl Plain {
         self.samples.capacity() * SAMPLE_BYTES
     }
 
-    /// Appends a sample that is newer than all others. False if there is no room for it.
+    /// Appends a sample newer than all others. Returns false if the chunk is full.
     pub(crate) fn append(&mut self, sample: Sample) -> bool {
         let most = self.size_bytes / SAMPLE_BYTES;
         let has_room = self.samples.len() < most;
@@ -45,7 +45,7 @@ impl Plain {
         has_room
     }
 
-    /// Puts a sample where its time belongs.
+    /// Inserts or updates a sample.
     pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Placed, Blocked> {
         let at = self.samples.partition_point(|old| old.time < sample.time);
         if let Some(old) = self.samples.get_mut(at).filter(|old| old.time == sample.time) {
@@ -59,19 +59,19 @@ impl Plain {
         Ok(Placed { sample, is_new: true })
     }
 
-    /// Where the samples of these times are.
+    /// The index range of the samples in `from..=to`.
     pub(crate) fn range(&self, from: u64, to: u64) -> Range<usize> {
         let begin = self.samples.partition_point(|sample| sample.time < from);
         let end = self.samples.partition_point(|sample| sample.time <= to);
         begin..end.max(begin)
     }
 
-    /// Removes the samples of these times; tells how many there were.
+    /// Removes the samples in `from..=to`. Returns the number removed.
     pub(crate) fn remove(&mut self, from: u64, to: u64) -> usize {
         self.samples.drain(self.range(from, to)).count()
     }
 
-    /// Takes the newer half out.
+    /// Splits off the newer half.
     pub(crate) fn split(&mut self) -> Plain {
         let samples = self.samples.split_off(self.samples.len() - self.samples.len() / 2);
         self.samples.shrink_to_fit();
@@ -79,7 +79,7 @@ impl Plain {
         Plain { size_bytes: samples.len() * SAMPLE_BYTES, samples }
     }
 
-    /// The samples as files have them, zeros up to the size behind them.
+    /// The serialized samples, zero-padded to the chunk size.
     pub(crate) fn data(&self) -> Vec<u8> {
         let mut data = Vec::with_capacity(self.size_bytes);
         for sample in &self.samples {
@@ -90,10 +90,10 @@ impl Plain {
         data
     }
 
-    /// A chunk from elsewhere, if it holds what it says.
+    /// Validates and loads a serialized chunk.
     pub(crate) fn load(count: u64, size_bytes: u64, data: &[u8], size_max: usize) -> Option<Plain> {
         let (count, size_bytes) = (usize::try_from(count).ok()?, usize::try_from(size_bytes).ok()?);
-        // Whatever stands behind the last sample: Redis leaves there what was in its memory.
+        // Ignore bytes after the last sample: Redis leaves them uninitialized.
         let used = data.get(..count.checked_mul(SAMPLE_BYTES)?)?;
         if size_bytes != data.len() || size_bytes > size_max {
             return None;

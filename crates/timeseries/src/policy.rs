@@ -1,21 +1,21 @@
-//! What becomes of a sample whose time is taken.
+//! Duplicate policies.
 
 use crate::Sample;
 
-/// Which value counts when two samples have the same time. Numbered as in files.
+/// Resolves two samples with the same timestamp. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// The second is refused.
+    /// Rejects the new sample.
     Block = 1,
-    /// The newer one.
+    /// Keeps the new value.
     Last = 2,
-    /// The older one.
+    /// Keeps the existing value.
     First = 3,
-    /// The smaller one.
+    /// Keeps the smaller value.
     Min = 4,
-    /// The larger one.
+    /// Keeps the larger value.
     Max = 5,
-    /// Their sum.
+    /// Adds the values.
     Sum = 6,
 }
 
@@ -29,25 +29,25 @@ impl Policy {
         (Policy::Sum, "sum"),
     ];
 
-    /// The policy of this name, in any case.
+    /// Looks up a policy by name, ignoring case.
     pub fn from_name(name: &[u8]) -> Option<Policy> {
         let found =
             Policy::ALL.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(policy, _)| *policy)
     }
 
-    /// The policy of this number.
+    /// Looks up a policy by its RDB code.
     pub fn from_code(code: u64) -> Option<Policy> {
         Policy::ALL.iter().map(|(policy, _)| *policy).find(|policy| *policy as u64 == code)
     }
 
-    /// Its name.
+    /// The policy's name.
     pub fn name(self) -> &'static str {
         Policy::ALL[self as usize - 1].1
     }
 
-    /// The value that counts, or `None` if the new one is refused. A value that is no number gives way to
-    /// one that is, unless the two would have to be compared or added.
+    /// The resulting value, or `None` if the new one is rejected. A number wins over NaN, except
+    /// that `Min`, `Max` and `Sum` reject such a mix.
     pub(crate) fn choose(self, old: f64, new: f64) -> Option<f64> {
         let computes = matches!(self, Policy::Min | Policy::Max | Policy::Sum);
         if self == Policy::Block || computes && old.is_nan() != new.is_nan() {
@@ -78,15 +78,15 @@ impl Policy {
     }
 }
 
-/// The time of a sample is taken and the policy refuses another.
+/// The duplicate policy rejected a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Blocked;
 
-/// What a late sample did to a chunk.
+/// The result of an upsert.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Placed {
-    /// What lies at that time now.
+    /// The sample now stored at that timestamp.
     pub(crate) sample: Sample,
-    /// Whether there was nothing before.
+    /// Whether the timestamp was new.
     pub(crate) is_new: bool,
 }

@@ -1,4 +1,4 @@
-//! Reading a series: its samples of some times, filtered, in buckets.
+//! Range queries with filtering and aggregation.
 
 use std::sync::Arc;
 
@@ -7,34 +7,34 @@ use crate::buckets::{Bucketed, Buckets, Source};
 use crate::chunk::{Chunk, ChunkReader};
 use crate::series::Series;
 
-/// So many samples are decoded at a time: few enough to stay in the processor's nearest cache.
+/// Number of samples decoded at a time, small enough for the L1 cache.
 const BATCH: usize = 256;
 
-/// Which samples of a series are asked for, and as what.
+/// A range query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Query {
-    /// The first time.
+    /// Start timestamp, inclusive.
     pub from: u64,
-    /// The last time.
+    /// End timestamp, inclusive.
     pub to: u64,
     /// Newest first.
     pub reverse: bool,
-    /// Only samples of these times, ascending.
+    /// `FILTER_BY_TS`: the allowed timestamps, sorted.
     pub times: Option<Vec<u64>>,
-    /// Only values between these.
+    /// `FILTER_BY_VALUE`: the inclusive value range.
     pub values: Option<(f64, f64)>,
-    /// One sample for each bucket.
+    /// The aggregation, if any.
     pub buckets: Option<Buckets>,
 }
 
 impl Query {
-    /// All samples between two times, as they are.
+    /// A query for the raw samples in a range.
     pub fn plain(from: u64, to: u64, reverse: bool) -> Query {
         Query { from, to, reverse, times: None, values: None, buckets: None }
     }
 
-    /// The answer. `latest` is the bucket that a rule is still filling for this series, if it is to be
-    /// seen.
+    /// Runs the query. `latest` is the open compaction bucket for this series, if it should be
+    /// included.
     pub fn run<'a>(
         &'a self,
         series: &'a Series,
@@ -43,7 +43,7 @@ impl Query {
         self.run_in(self.buckets, series, latest)
     }
 
-    /// The same with other buckets.
+    /// Like `run`, with different bucketing options.
     pub(crate) fn run_in<'a>(
         &'a self,
         buckets: Option<Buckets>,
@@ -52,7 +52,7 @@ impl Query {
     ) -> Box<dyn Iterator<Item = Sample> + 'a> {
         let samples = series.samples(self.from, self.to, self.reverse);
         let (from, to) = (series.oldest_valid().max(self.from), self.to);
-        // What has been handed on already is not seen twice.
+        // Avoid returning an already compacted bucket twice.
         let is_new = self.to > series.newest().time;
         let latest = latest.filter(|sample| is_new && (from..=to).contains(&sample.time));
         let is_filtered = latest.is_some() || self.times.is_some() || self.values.is_some();
@@ -84,10 +84,10 @@ pub struct Samples<'a> {
     from: u64,
     to: u64,
     reverse: bool,
-    /// The chunks that have not been begun.
+    /// The chunks not yet read.
     chunks: std::ops::Range<usize>,
     reader: Option<ChunkReader<'a>>,
-    /// Decoded, from `at` on; to be read from the end if newest comes first.
+    /// Decoded samples, read from `at`, or from the end in reverse order.
     batch: Vec<Sample>,
     at: usize,
 }
@@ -98,13 +98,13 @@ impl<'a> Samples<'a> {
         Samples { series, from, to, reverse, chunks, reader: None, batch: Vec::new(), at: 0 }
     }
 
-    /// Decodes what comes next. False at the end.
+    /// Decodes the next batch. Returns false at the end.
     fn refill(&mut self) -> bool {
         self.batch.clear();
         self.at = 0;
         if self.reverse {
             while let Some(index) = self.chunks.next_back() {
-                // The newest sample is known only when all have been read.
+                // Chunks decode only forwards, so decode the whole chunk.
                 self.series.chunk(index).reader().fill(usize::MAX, &mut self.batch);
                 self.cut();
                 if !self.batch.is_empty() {
@@ -134,7 +134,7 @@ impl<'a> Samples<'a> {
         }
     }
 
-    /// Leaves only what lies between the two times.
+    /// Trims the batch to the time range.
     fn cut(&mut self) {
         if self.batch.last().is_some_and(|sample| sample.time > self.to) {
             self.batch.truncate(self.batch.partition_point(|sample| sample.time <= self.to));
@@ -178,23 +178,23 @@ impl Source for Samples<'_> {
 }
 
 impl Series {
-    /// The samples between two times that are not beyond the retention.
+    /// The samples in a range that are within the retention period.
     pub fn samples(&self, from: u64, to: u64, reverse: bool) -> Samples<'_> {
         Samples::new(self, from.max(self.oldest_valid()), to, reverse)
     }
 
-    /// The newest number before a time.
+    /// The latest non-NaN sample before `time`.
     pub(crate) fn before(&self, time: u64) -> Option<Sample> {
         self.samples(0, time.checked_sub(1)?, true).find(|sample| !sample.value.is_nan())
     }
 
-    /// The oldest number from a time on.
+    /// The earliest non-NaN sample at or after `time`.
     pub(crate) fn since(&self, time: u64) -> Option<Sample> {
         self.samples(time, u64::MAX, false).find(|sample| !sample.value.is_nan())
     }
 }
 
-/// Shares a chunk with copies of the series until one of them changes it.
+/// Copy-on-write access to a chunk shared with clones of the series.
 pub(crate) fn changeable(chunk: &mut Arc<Chunk>) -> &mut Chunk {
     Arc::make_mut(chunk)
 }

@@ -1,4 +1,4 @@
-//! Several aggregators over one series, side by side: a row for each time that one of them has a value for.
+//! Multiple aggregators over one series, joined into one row per timestamp.
 
 use std::iter::Peekable;
 
@@ -8,7 +8,7 @@ use crate::buckets::Buckets;
 use crate::query::Query;
 use crate::series::Series;
 
-/// The answer to a query, with a column for each aggregator.
+/// A query result with one column per aggregator.
 pub struct Rows<'a> {
     columns: Vec<Column<'a>>,
     reverse: bool,
@@ -16,12 +16,12 @@ pub struct Rows<'a> {
 
 struct Column<'a> {
     samples: Peekable<Box<dyn Iterator<Item = Sample> + 'a>>,
-    /// Its value in a row that only others have.
+    /// The value at timestamps that only other columns have.
     absent: f64,
 }
 
 impl Query {
-    /// The answer for each of these aggregators. A query without buckets has one column: the samples.
+    /// Runs the query for each aggregator. Without buckets, the only column holds the raw samples.
     pub fn rows<'a>(
         &'a self,
         series: &'a Series,
@@ -44,8 +44,8 @@ impl Query {
 }
 
 impl Rows<'_> {
-    /// Replaces `values` by those of the next row of several series, one series after the other, and gives its time.
-    /// A series that has nothing at that time has values that are no numbers.
+    /// Replaces `values` with the next row across all series and returns its timestamp. A series
+    /// without data at that timestamp contributes NaN.
     pub fn next_of(all: &mut [Rows<'_>], values: &mut Vec<f64>) -> Option<u64> {
         let reverse = all.first()?.reverse;
         let columns = all.iter_mut().flat_map(|rows| &mut rows.columns);

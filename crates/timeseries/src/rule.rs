@@ -1,39 +1,39 @@
-//! Compaction: what a series hands on to others, bucket by bucket.
+//! Compaction rules.
 
 use crate::Sample;
 use crate::aggregate::{Aggregation, Aggregator};
 use crate::buckets::{bucket_start, no_less_than_zero};
 use crate::series::Series;
 
-/// Hands the samples of a series on to another one, aggregated.
+/// Downsamples a series into a destination series.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
-    /// The key of the series that gets them.
+    /// The destination key.
     pub dest: Box<[u8]>,
-    /// How long a bucket lasts; not 0.
+    /// Bucket duration. Must not be 0.
     pub duration: u64,
-    /// A time at which a bucket begins.
+    /// The timestamp that bucket starts are aligned to.
     pub align: u64,
-    /// What the bucket that is being filled has taken.
+    /// The open bucket's accumulator.
     pub aggregation: Aggregation,
-    /// When that bucket begins, if it has a sample.
+    /// Start of the open bucket, if it has a sample.
     pub bucket: Option<u64>,
 }
 
 impl Rule {
-    /// A rule that has seen nothing.
+    /// Creates a rule with no open bucket.
     pub fn new(dest: &[u8], aggregator: Aggregator, duration: u64, align: u64) -> Rule {
         let aggregation = Aggregation::new(aggregator, false);
         Rule { dest: dest.into(), duration, align, aggregation, bucket: None }
     }
 
-    /// Whether a new sample of this time ends the bucket that is being filled.
+    /// Whether a sample at `time` closes the open bucket.
     pub fn ends_with(&self, time: u64) -> bool {
         let start = no_less_than_zero(bucket_start(time, self.duration, self.align));
         self.bucket.is_some_and(|bucket| start > bucket)
     }
 
-    /// Takes a sample that is newer than all before. Returns the bucket that it ends.
+    /// Adds a sample newer than all previous ones. Returns the bucket that it closes, if any.
     pub(crate) fn take(&mut self, sample: Sample) -> Option<Sample> {
         if !self.aggregation.aggregator().takes(sample.value) {
             return self.pass(sample.time);
@@ -64,7 +64,7 @@ impl Rule {
         ended
     }
 
-    /// The same for a sample that the aggregator does not look at: it begins no bucket.
+    /// Handles a sample that the aggregator ignores. It can close a bucket but does not open one.
     fn pass(&mut self, time: u64) -> Option<Sample> {
         if !self.ends_with(time) {
             return None;
@@ -75,23 +75,23 @@ impl Rule {
         ended
     }
 
-    /// The bucket that is being filled, as far as it has come.
+    /// The open bucket's partial aggregate.
     pub fn latest(&self) -> Option<Sample> {
         Some(Sample { time: self.bucket?, value: self.aggregation.value()? })
     }
 
-    /// When the bucket of a time begins.
+    /// Start of the bucket containing `time`.
     pub fn bucket_start(&self, time: u64) -> u64 {
         self.bucket_of(time).0
     }
 
-    /// When the bucket of a time begins and ends.
+    /// Inclusive bounds of the bucket containing `time`.
     pub(crate) fn bucket_of(&self, time: u64) -> (u64, u64) {
         let start = bucket_start(time, self.duration, self.align);
         (no_less_than_zero(start), start.wrapping_add(self.duration - 1))
     }
 
-    /// Aggregates what a series has between two times. Whether that is anything, too.
+    /// Aggregates a range of the series. Also returns whether the range was empty.
     pub(crate) fn aggregate(&self, series: &Series, from: u64, to: u64) -> (Aggregation, bool) {
         let mut aggregation = Aggregation::new(self.aggregation.aggregator(), false);
         if let Some(weighted) = aggregation.weighted() {

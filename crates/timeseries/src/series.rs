@@ -1,4 +1,4 @@
-//! A series: chunks in the order of time, settings, labels, and the rules that it feeds.
+//! A time series: its chunks, settings, labels and compaction rules.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,27 +10,27 @@ use crate::policy::{Blocked, Policy};
 use crate::query::changeable;
 use crate::rule::Rule;
 
-/// How large a chunk is if nobody says.
+/// Default chunk size.
 pub const CHUNK_BYTES_DEFAULT: u32 = 4096;
-/// The smallest that one can say, …
+/// Minimum chunk size.
 pub const CHUNK_BYTES_MIN: u32 = 48;
-/// … and the largest. It is a multiple of 8.
+/// Maximum chunk size. Sizes are multiples of 8.
 pub const CHUNK_BYTES_MAX: u32 = 1 << 20;
-/// No chunk of ours becomes larger: one that is too large is split before it takes another sample.
+/// Upper bound on actual chunk sizes: an oversized chunk is split before it accepts another sample.
 const STORED_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX as usize;
 
-/// What a series was made with, and can be altered to.
+/// The configurable options of a series.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Settings {
-    /// How much older than the newest sample others may be; 0: as old as they are.
+    /// Maximum sample age relative to the newest sample. 0 means unlimited.
     pub retention: u64,
-    /// How large a new chunk is.
+    /// Size of new chunks.
     pub chunk_bytes: u32,
-    /// How chunks hold their samples.
+    /// The chunk encoding.
     pub encoding: Encoding,
-    /// What becomes of a sample whose time is taken, if that is not the server's rule.
+    /// The duplicate policy. `None` uses the server's default.
     pub policy: Option<Policy>,
-    /// Which samples are not worth keeping.
+    /// The `IGNORE` thresholds.
     pub ignore: Ignore,
 }
 
@@ -46,7 +46,7 @@ impl Default for Settings {
     }
 }
 
-/// A new sample is ignored that differs so little from the newest one.
+/// A new sample is ignored if it is within these differences of the newest one.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[allow(missing_docs)]
 pub struct Ignore {
@@ -54,7 +54,7 @@ pub struct Ignore {
     pub value: f64,
 }
 
-/// A name with a value, by which series are found.
+/// A name-value pair used to select series.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Label {
@@ -62,16 +62,16 @@ pub struct Label {
     pub value: Box<[u8]>,
 }
 
-/// Samples over time.
+/// A time series.
 #[derive(Debug, Clone)]
 pub struct Series {
-    /// All chunks but the newest, which is written to most of the time. Copies of the series share them.
+    /// All chunks except the newest, which receives most writes. Shared between clones.
     older: VecDeque<Arc<Chunk>>,
     older_bytes: usize,
     last: Chunk,
     len: u64,
-    /// What `TS.GET` tells. In a series that rules fill it can be older than the last of the chunks: as
-    /// in Redis, buckets that are handed on late do not count.
+    /// The sample returned by `TS.GET`. In a compaction destination it can be older than the last
+    /// stored sample: as in Redis, late bucket updates do not change it.
     newest: Sample,
     settings: Settings,
     labels: Box<[Label]>,
@@ -80,7 +80,7 @@ pub struct Series {
     rules: Vec<Rule>,
 }
 
-/// A series as files have it.
+/// A series' serialized form.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct StoredSeries {
@@ -92,30 +92,30 @@ pub struct StoredSeries {
     pub chunks: Vec<Chunk>,
 }
 
-/// What was read is no series.
+/// The serialized series is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidSeries;
 
-/// A bucket that a rule hands on.
+/// A bucket to write to a rule's destination.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs)]
 pub struct Handed {
     pub dest: Box<[u8]>,
     pub sample: Sample,
-    /// Whether a late sample has changed it, or the removal of samples.
+    /// Whether it results from an out-of-order sample or a deletion.
     pub is_late: bool,
 }
 
-/// What the removal of samples means for the series that a rule fills.
+/// The effect of deleting samples on a compaction destination.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Revised {
-    /// Buckets that have another value now.
+    /// Buckets whose value changed.
     pub changed: Vec<Sample>,
-    /// Times between which there are no buckets any more.
+    /// The time range of the buckets to delete.
     pub removed: Option<(u64, u64)>,
-    /// The bucket that was being filled is empty: the one before is to be filled again. Call
-    /// [`Series::remove_before`] with this time on the other series, and tell [`Series::refill`] the
-    /// result.
+    /// Set if the open bucket became empty and the previous one must be reopened. Call
+    /// [`Series::remove_before`] on the destination with this timestamp, and pass the result to
+    /// [`Series::refill`].
     pub refill_before: Option<u64>,
 }
 
@@ -140,14 +140,14 @@ impl Series {
         series
     }
 
-    // --- what it is
+    // --- accessors
 
-    /// How many samples it has, with those that are too old to be seen.
+    /// Number of samples, including any past the retention period.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether it has none.
+    /// Whether the series has no samples.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -157,7 +157,8 @@ impl Series {
         self.newest
     }
 
-    /// How many samples are not beyond the retention, and when the first of them was; 0 if there is none.
+    /// The number of samples within the retention period, and the first one's timestamp (0 if
+    /// none).
     pub fn visible(&self) -> (u64, u64) {
         let oldest = self.oldest_valid();
         let mut hidden = 0;
@@ -177,17 +178,17 @@ impl Series {
         (self.len - hidden, first.map_or(0, |sample| sample.time))
     }
 
-    /// The bucket that the rule for this series is filling.
+    /// The open bucket of the rule for `dest`.
     pub fn latest_for(&self, dest: &[u8]) -> Option<Sample> {
         self.rules.iter().find(|rule| *rule.dest == *dest)?.latest()
     }
 
-    /// Its settings.
+    /// The series' settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Other settings from now on. Chunks that are there stay as they are, and so does the encoding.
+    /// Updates the settings. Existing chunks and the encoding are unchanged.
     pub fn set_settings(&mut self, settings: Settings) {
         self.settings = Settings { encoding: self.settings.encoding, ..settings };
     }
@@ -197,7 +198,7 @@ impl Series {
         &self.labels
     }
 
-    /// Other labels.
+    /// Replaces the labels.
     pub fn set_labels(&mut self, labels: Vec<Label>) {
         let bytes = |label: &Label| size_of::<Label>() + label.name.len() + label.value.len();
         self.labels_bytes = labels.iter().map(bytes).sum();
@@ -209,22 +210,22 @@ impl Series {
         self.labels.iter().find(|label| *label.name == *name).map(|label| &*label.value)
     }
 
-    /// The key of the series that fills it.
+    /// The key of the compaction source.
     pub fn source(&self) -> Option<&[u8]> {
         self.source.as_deref()
     }
 
-    /// Another source, or none.
+    /// Sets or clears the compaction source.
     pub fn set_source(&mut self, source: Option<&[u8]>) {
         self.source = source.map(Box::from);
     }
 
-    /// What it hands on.
+    /// The compaction rules.
     pub fn rules(&self) -> &[Rule] {
         &self.rules
     }
 
-    /// The same, to change it.
+    /// Mutable access to the compaction rules.
     pub fn rules_mut(&mut self) -> &mut Vec<Rule> {
         &mut self.rules
     }
@@ -234,25 +235,25 @@ impl Series {
         self.source.is_some() || !self.rules.is_empty()
     }
 
-    /// Forgets source and rules, which name keys that mean something else elsewhere.
+    /// Clears the source and rules, whose key names are not valid elsewhere.
     pub fn detach(&mut self) {
         self.source = None;
         self.rules = Vec::new();
     }
 
-    /// The bytes behind it. Costs nothing.
+    /// Heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         let shared = self.older.capacity() * size_of::<Arc<Chunk>>() + self.older_bytes;
         let rules = self.rules.capacity() * size_of::<Rule>();
         shared + self.last.heap_bytes() + self.labels_bytes + rules
     }
 
-    /// How many chunks it has.
+    /// Number of chunks.
     pub fn chunk_count(&self) -> usize {
         self.older.len() + 1
     }
 
-    /// What there is to tell of each chunk.
+    /// Statistics for each chunk.
     pub fn chunk_infos(&self) -> impl ExactSizeIterator<Item = ChunkInfo> + '_ {
         (0..self.chunk_count()).map(|index| self.chunk(index).info())
     }
@@ -268,7 +269,7 @@ impl Series {
         self.older.get(index).map_or(&self.last, |chunk| &**chunk)
     }
 
-    /// The chunk in which a time belongs.
+    /// Index of the chunk that covers `time`.
     fn chunk_at(&self, time: u64) -> usize {
         if time >= self.last.first_time() {
             return self.older.len();
@@ -296,7 +297,7 @@ impl Series {
 
     // --- adding
 
-    /// The oldest time that is not beyond the retention.
+    /// The oldest timestamp within the retention period.
     pub fn oldest_valid(&self) -> u64 {
         match self.settings.retention {
             0 => 0,
@@ -304,7 +305,7 @@ impl Series {
         }
     }
 
-    /// Whether a sample of this time differs too little from the newest one to be kept.
+    /// Whether `IGNORE` drops this sample as too close to the newest one.
     pub fn ignores(&self, sample: Sample, policy: Policy) -> bool {
         let Ignore { time, value } = self.settings.ignore;
         policy == Policy::Last
@@ -320,7 +321,7 @@ impl Series {
         self.len == 0 || time > self.newest.time
     }
 
-    /// The keys of the series to which a sample of this time makes rules hand something on.
+    /// The destination keys that a sample at `time` would write to.
     pub fn dests_of(&self, time: u64) -> impl Iterator<Item = &[u8]> {
         let is_new = self.is_new(time);
         let concerned = move |rule: &&Rule| {
@@ -329,10 +330,10 @@ impl Series {
         self.rules.iter().filter(concerned).map(|rule| &*rule.dest)
     }
 
-    /// Adds a sample, and returns what the rules hand on.
+    /// Adds a sample and returns the resulting compaction output.
     ///
     /// # Errors
-    /// When the time is taken and the policy refuses another sample.
+    /// If the duplicate policy rejects the sample.
     pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<Handed>, Blocked> {
         if !self.is_new(sample.time) {
             self.upsert(sample, policy)?;
@@ -347,23 +348,23 @@ impl Series {
     }
 
     fn append(&mut self, sample: Sample) {
-        // Buckets that came late may be newer than what was told of them.
+        // Late bucket updates may be newer than `self.newest`.
         if self.last.last().is_some_and(|last| last.time >= sample.time) {
-            self.upsert(sample, Policy::Last).expect("this policy refuses nothing");
+            self.upsert(sample, Policy::Last).expect("the LAST policy accepts duplicates");
         } else {
             if !self.last.append(sample) {
                 self.trim();
                 let Settings { encoding, chunk_bytes, .. } = self.settings;
                 let full = std::mem::replace(&mut self.last, Chunk::new(encoding, chunk_bytes));
                 self.push_older(self.older.len(), full);
-                assert!(self.last.append(sample), "an empty chunk has room");
+                assert!(self.last.append(sample), "an empty chunk has capacity");
             }
             self.len += 1;
         }
         self.newest = sample;
     }
 
-    /// Drops the chunks that are beyond the retention.
+    /// Drops the chunks that are past the retention period.
     fn trim(&mut self) {
         let oldest = self.oldest_valid();
         while let Some(chunk) = self.older.front()
@@ -400,8 +401,8 @@ impl Series {
         Ok(())
     }
 
-    /// A late sample has changed the bucket of this time: in the rules that still fill it, or in what they
-    /// have handed on.
+    /// Recomputes each rule's bucket after an out-of-order sample. Updates open buckets and returns
+    /// new values for closed ones.
     fn revise_for(&mut self, Sample { time, value: late }: Sample) -> Vec<Handed> {
         let mut rules = std::mem::take(&mut self.rules);
         let mut handed = Vec::new();
@@ -410,7 +411,7 @@ impl Series {
             if time >= start {
                 let (aggregation, is_empty) = rule.aggregate(self, start, end);
                 rule.aggregation = aggregation;
-                // The newest sample has begun no bucket.
+                // The aggregator ignored the newest sample, so it opened no bucket.
                 if !aggregation.aggregator().takes(self.newest.value) {
                     rule.bucket = (!is_empty).then_some(start);
                 }
@@ -425,20 +426,20 @@ impl Series {
         handed
     }
 
-    /// Takes what a rule hands on.
+    /// Writes a rule's output to this destination series.
     pub fn receive(&mut self, sample: Sample, is_late: bool) {
         let is_too_old = sample.time < self.oldest_valid();
         if self.len == 0 || !is_late && self.is_new(sample.time) {
             self.append(sample);
         } else if is_late || !is_too_old {
-            self.upsert(sample, Policy::Last).expect("this policy refuses nothing");
+            self.upsert(sample, Policy::Last).expect("the LAST policy accepts duplicates");
         }
     }
 
     // --- removing
 
-    /// Removes the samples between two times; tells how many there were. For each rule, see
-    /// [`Series::revise`].
+    /// Removes the samples in `from..=to` and returns their count. Call [`Series::revise`] for each
+    /// rule afterwards.
     pub fn remove(&mut self, from: u64, to: u64) -> u64 {
         if from > to || self.len == 0 {
             return 0;
@@ -450,7 +451,7 @@ impl Series {
             let len = chunk.len() as u64;
             let is_within =
                 chunk.first_time() >= from && chunk.last().is_some_and(|s| s.time <= to);
-            // The last one is emptied instead: a series has a chunk.
+            // The last remaining chunk is emptied instead: a series always has one.
             if is_within && removed + len < self.len {
                 dropped = dropped.start.min(index)..index + 1;
                 removed += len;
@@ -475,14 +476,14 @@ impl Series {
         let bytes: usize = self.older.drain(chunks.start..end).map(|chunk| bytes_of(&chunk)).sum();
         self.older_bytes -= bytes;
         if takes_last {
-            let last = self.older.pop_back().expect("samples are left, so there is their chunk");
+            let last = self.older.pop_back().expect("the remaining samples have a chunk");
             self.older_bytes -= bytes_of(&last);
             self.last = Arc::unwrap_or_clone(last);
         }
     }
 
-    /// What the removal of these times means for one of the rules. `newest` was the time of the newest
-    /// sample before.
+    /// Updates a rule after a range was deleted and returns the effect on its destination. `newest`
+    /// is the newest timestamp before the deletion.
     pub fn revise(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> Revised {
         let mut rule_at = self.rules[rule].clone();
         let revised = rule_at.revise(self, (from, to), newest);
@@ -490,8 +491,8 @@ impl Series {
         revised
     }
 
-    /// Removes the last sample of the chunk in which the time before this one belongs, and returns its
-    /// time; 0 if there is none.
+    /// Removes the last sample of the chunk that covers `time - 1`. Returns its timestamp, or 0 if
+    /// there is none.
     pub fn remove_before(&mut self, time: u64) -> u64 {
         let Some(before) = time.checked_sub(1) else { return 0 };
         let chunk = self.chunk(self.chunk_at(before));
@@ -500,7 +501,7 @@ impl Series {
         last.time
     }
 
-    /// Lets a rule fill the bucket of this time again.
+    /// Reopens a rule's bucket containing `time`.
     pub fn refill(&mut self, rule: usize, time: u64) {
         let start = self.rules[rule].bucket_of(time).0;
         let end = start.wrapping_add(self.rules[rule].duration - 1);
@@ -509,12 +510,12 @@ impl Series {
         (rule.aggregation, rule.bucket) = (aggregation, (!is_empty).then_some(start));
     }
 
-    // --- files
+    // --- serialization
 
-    /// A series that came from elsewhere.
+    /// Validates and loads a serialized series.
     ///
     /// # Errors
-    /// When its parts do not fit together.
+    /// If the data is inconsistent.
     pub fn load(stored: StoredSeries) -> Result<Series, InvalidSeries> {
         let StoredSeries { settings, newest, labels, source, rules, chunks } = stored;
         let is_duration = |rule: &Rule| (1..=i64::MAX as u64).contains(&rule.duration);
@@ -550,10 +551,10 @@ impl Series {
         Ok(series)
     }
 
-    /// A chunk that came from elsewhere.
+    /// Validates and loads a serialized chunk.
     ///
     /// # Errors
-    /// When it does not hold what it says.
+    /// If the data does not match the header.
     pub fn load_chunk(stored: &StoredChunk<&[u8]>) -> Result<Chunk, InvalidSeries> {
         Chunk::load(stored, STORED_BYTES_MAX).ok_or(InvalidSeries)
     }
@@ -565,11 +566,11 @@ pub fn is_chunk_size(bytes: u32) -> bool {
 }
 
 fn bytes_of(chunk: &Chunk) -> usize {
-    // With the counts of those who share it.
+    // Includes the `Arc` reference counts.
     size_of::<Chunk>() + 2 * size_of::<usize>() + chunk.heap_bytes()
 }
 
-/// The value of a bucket that has been handed on.
+/// Recomputes the value of a closed bucket.
 fn value_of(rule: &Rule, series: &Series, from: u64, to: u64) -> Option<f64> {
     let (aggregation, is_empty) = rule.aggregate(series, from, to);
     if is_empty { None } else { aggregation.value() }

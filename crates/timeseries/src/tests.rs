@@ -1,4 +1,4 @@
-//! Answers of Redis Stack 7.4.1, and random samples against a plain model.
+//! Tests against the replies of Redis Stack 7.4.1, and property tests against a simple model.
 
 use std::collections::BTreeMap;
 
@@ -139,7 +139,7 @@ fn reload(series: &Series) -> Result<Series, InvalidSeries> {
     load(series, chunks.collect::<Result<_, _>>()?)
 }
 
-/// A value as `TS.RANGE` writes it, whose digits are the fewest.
+/// Parses a value in the shortest round-trip form that `TS.RANGE` returns.
 fn parse(text: &str) -> f64 {
     text.parse().unwrap()
 }

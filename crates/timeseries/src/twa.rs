@@ -1,18 +1,18 @@
-//! The average over time: the area under the line through the samples, by the time that it covers.
+//! Time-weighted average: the area under the linearly interpolated samples, divided by the time
+//! covered.
 
 use crate::Sample;
 use crate::aggregate::Part;
 
-/// The area of a bucket, as far as its samples have come. They may come newest first: then the bucket
-/// begins at its later end.
+/// The area accumulated for a bucket. In reverse order, `begin` is the later edge.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Weighted {
     area: f64,
-    /// The last sample taken, or the nearest one outside of the bucket.
+    /// The last sample added, or the nearest one outside the bucket.
     previous: Sample,
     begin: u64,
     end: u64,
-    /// What the area covers.
+    /// The time range that the area covers.
     covered: (u64, u64),
     /// Whether there is no sample before the bucket.
     is_first: bool,
@@ -40,23 +40,23 @@ impl Weighted {
         self.reverse
     }
 
-    /// Says which times the bucket covers.
+    /// Sets the bucket's bounds.
     pub(crate) fn set_bucket(&mut self, from: u64, to: u64) {
         (self.begin, self.end) = if self.reverse { (to, from) } else { (from, to) };
     }
 
-    /// Says which sample comes before those of the bucket.
+    /// Sets the sample that precedes the bucket.
     pub(crate) fn set_previous(&mut self, sample: Sample) {
         self.previous = sample;
         self.is_first = false;
     }
 
-    /// The last sample taken.
+    /// The last sample added.
     pub(crate) fn previous(&self) -> Sample {
         self.previous
     }
 
-    /// The older and the newer of the last sample and this one.
+    /// Returns the previous sample and this one in time order.
     fn ordered(&self, sample: Sample) -> (Sample, Sample) {
         if self.reverse { (sample, self.previous) } else { (self.previous, sample) }
     }
@@ -82,7 +82,7 @@ impl Weighted {
         self.samples += 1;
     }
 
-    /// Closes the bucket at its edge, on the way to the sample that follows.
+    /// Closes the bucket, interpolating at its edge towards the next sample.
     pub(crate) fn close(&mut self, next: Sample) {
         let (older, newer) = self.ordered(next);
         let edge = value_at(older, newer, self.end);
@@ -148,7 +148,7 @@ impl Weighted {
     }
 }
 
-/// From one time to another. Wraps as Redis's numbers do where samples were left out by a filter.
+/// The duration between two timestamps. Wraps around as in Redis when a filter has skipped samples.
 fn span(from: u64, to: u64) -> f64 {
     to.wrapping_sub(from) as f64
 }
@@ -157,7 +157,7 @@ fn area(a: f64, b: f64, width: f64) -> f64 {
     (a + b) * width / 2.0
 }
 
-/// Where the line through two samples is at some time.
+/// Interpolates linearly between two samples.
 pub(crate) fn value_at(older: Sample, newer: Sample, time: u64) -> f64 {
     older.value
         + span(older.time, time) * (newer.value - older.value) / span(older.time, newer.time)

@@ -1,5 +1,5 @@
-//! As much of an X.509 certificate as is needed beside webpki: who it is about, and what webpki
-//! does not look at because of the certificate's version.
+//! A minimal X.509 parser to complement webpki: reads the subject, and verifies version 1
+//! certificates, which webpki rejects.
 
 use rustls::pki_types::{SignatureVerificationAlgorithm, UnixTime};
 
@@ -10,7 +10,7 @@ const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
-/// Where the version stands, if there is one.
+/// The tag of the optional version field.
 const VERSION: u8 = 0xa0;
 /// `2.5.4.3`.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
@@ -20,13 +20,13 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 pub(crate) struct Certificate<'a> {
     /// Whether it is of version 1, and so has no extensions.
     pub(crate) is_version_1: bool,
-    /// Who it is about, whole.
+    /// The subject, as a complete DER element.
     pub(crate) subject: &'a [u8],
-    /// The public key with its algorithm, whole.
+    /// The `SubjectPublicKeyInfo`, as a complete DER element.
     pub(crate) public_key_info: &'a [u8],
     issuer: &'a [u8],
     not_before: u64,
-    /// Until when it may be used, in seconds since 1970.
+    /// The expiry time, in Unix seconds.
     pub(crate) not_after: u64,
     signed: &'a [u8],
     signature_algorithm: &'a [u8],
@@ -34,7 +34,7 @@ pub(crate) struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Takes a certificate apart; `None` if it is none.
+    /// Parses a certificate. Returns `None` if it is malformed.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Certificate<'a>> {
         let mut outer = Reader(Reader(bytes).next(SEQUENCE)?.content);
         let signed = outer.next(SEQUENCE)?;
@@ -75,17 +75,17 @@ impl<'a> Certificate<'a> {
         None
     }
 
-    /// Whether it may be used at this moment.
+    /// Whether `now` is within the validity period.
     pub(crate) fn is_valid_at(&self, now: UnixTime) -> bool {
         (self.not_before..=self.not_after).contains(&now.as_secs())
     }
 
-    /// Whether `issuer` bears the name of who has issued this one.
+    /// Whether this certificate's issuer name matches the subject of `issuer`.
     pub(crate) fn names_as_issuer(&self, issuer: &Certificate<'_>) -> bool {
         self.issuer == issuer.subject
     }
 
-    /// Whether `issuer` says that it has issued this one, and its key has signed it.
+    /// Whether the issuer name matches and the signature verifies with the key of `issuer`.
     pub(crate) fn is_issued_by(
         &self,
         issuer: &Certificate<'_>,
@@ -98,7 +98,7 @@ impl<'a> Certificate<'a> {
                 .any(|known| issuer.has_signed(*known, self.signed, self.signature))
     }
 
-    /// Whether the signature under `message` is by the key of this certificate.
+    /// Verifies a signature over `message` with this certificate's key.
     pub(crate) fn has_signed(
         &self,
         algorithm: &dyn SignatureVerificationAlgorithm,
@@ -122,12 +122,12 @@ pub(crate) fn common_name(certificate: &[u8]) -> Option<String> {
     Certificate::parse(certificate)?.common_name()
 }
 
-/// The first element of DER, whole; `None` if these bytes begin with none.
+/// Returns the leading DER sequence, or `None` if there is none.
 pub(crate) fn first_element(bytes: &[u8]) -> Option<&[u8]> {
     Reader(bytes).next(SEQUENCE).map(|element| element.whole)
 }
 
-/// The bytes of a bit string that ends with a whole byte.
+/// Returns the bytes of a bit string that has no unused bits.
 fn bits(content: &[u8]) -> Option<&[u8]> {
     content.split_first().filter(|(unused, _)| **unused == 0).map(|(_, bytes)| bytes)
 }
@@ -138,11 +138,11 @@ struct Element<'a> {
     content: &'a [u8],
 }
 
-/// Reads DER, one element after the other.
+/// A sequential DER reader.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The next element, if it is of this kind; else nothing is read.
+    /// Consumes the next element if it has this tag.
     fn next(&mut self, tag: u8) -> Option<Element<'a>> {
         if self.0.first() == Some(&tag) { self.any() } else { None }
     }
@@ -164,7 +164,7 @@ impl<'a> Reader<'a> {
         Some(Element { tag, whole, content })
     }
 
-    /// A time, in seconds since 1970; earlier ones are 0.
+    /// Reads a time as Unix seconds, clamping earlier times to 0.
     fn time(&mut self) -> Option<u64> {
         let Element { tag, content, .. } = self.any()?;
         let text = std::str::from_utf8(content).ok()?.strip_suffix('Z')?;

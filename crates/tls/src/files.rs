@@ -1,4 +1,4 @@
-//! Certificates and keys in files.
+//! Loads certificates and keys from files.
 
 use std::path::Path;
 
@@ -9,27 +9,27 @@ use slotward_config::plain_text;
 use crate::certificate::first_element;
 use crate::keys;
 
-/// The lines of a file in PEM, without what editors and copying have put around them.
+/// Reads a PEM file, stripping any byte order mark and the whitespace around each line.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let name = path.display();
     let bytes = std::fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?;
     let text = plain_text(&bytes).map_err(|error| format!("{name}: {error}"))?;
     const BEGIN: &[u8] = b"-----BEGIN ";
-    // All of these files are a sequence in ASN.1.
+    // DER and PKCS #12 files start with an ASN.1 SEQUENCE tag.
     if text.starts_with(&[0x30]) && !text.windows(BEGIN.len()).any(|bytes| bytes == BEGIN) {
         return Err(format!(
             "{name} is binary (DER or PKCS #12), and has to be text (PEM): `openssl x509`, `openssl pkey` or \
-             `openssl pkcs12` makes that of it"
+             `openssl pkcs12` can convert it"
         ));
     }
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     Ok(lines.collect::<Vec<_>>().join(&b'\n'))
 }
 
-/// All certificates in a file.
+/// Reads all certificates in a file.
 ///
 /// # Errors
-/// When there are none, or one is damaged.
+/// If there are none, or one is malformed.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = plain_labels(&read(path)?);
     let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text);
@@ -37,7 +37,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     for section in sections {
         let (kind, bytes) = section.map_err(|error| format!("{}: {error}", path.display()))?;
         if kind == SectionKind::Certificate {
-            // Behind a trusted certificate stands for what it is trusted.
+            // Strip the trust settings that follow a `TRUSTED CERTIFICATE`.
             let certificate = first_element(&bytes).unwrap_or(&bytes);
             found.push(CertificateDer::from(certificate.to_vec()));
         }
@@ -48,7 +48,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// The text with the one label for certificates in the place of the others that OpenSSL has for them.
+/// Replaces OpenSSL's alternative certificate labels with the standard one.
 fn plain_labels(text: &[u8]) -> Vec<u8> {
     let plain = |line: &[u8]| match line {
         b"-----BEGIN TRUSTED CERTIFICATE-----" | b"-----BEGIN X509 CERTIFICATE-----" => {
@@ -62,10 +62,10 @@ fn plain_labels(text: &[u8]) -> Vec<u8> {
     text.split(|byte| *byte == b'\n').map(plain).collect::<Vec<_>>().join(&b'\n')
 }
 
-/// All certificates in the files of a folder; other files there are passed over.
+/// Reads all certificates in a directory, skipping other files.
 ///
 /// # Errors
-/// When the folder cannot be read, or has no certificate.
+/// If the directory cannot be read or has no certificate.
 pub(crate) fn certificates_of_folder(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let failed = |error| format!("cannot read {}: {error}", path.display());
     let mut files: Vec<_> = std::fs::read_dir(path)
@@ -87,10 +87,10 @@ pub(crate) fn certificates_of_folder(path: &Path) -> Result<Vec<CertificateDer<'
     }
 }
 
-/// The private key in a file, which the password opens if it is encrypted.
+/// Reads a private key, decrypting it with `password` if needed.
 ///
 /// # Errors
-/// When there is none, or it stays closed.
+/// If there is no key or it cannot be decrypted.
 pub(crate) fn key(path: &Path, password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     keys::read(&read(path)?, password).map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! How many strangers may shake hands at a time.
+//! Limits concurrent handshakes with unauthenticated peers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,20 +6,20 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// Handshakes at a time. When there are more, the oldest gives way if it has had its time: who begins and
-/// does not go on holds up nobody.
+/// Maximum number of concurrent handshakes. At the limit, the oldest is aborted after its grace
+/// period, so that stalled peers cannot block others.
 const COUNT_MAX: usize = 1024;
-/// What a handshake takes at most when the peer does its part.
+/// Time within which a cooperative peer completes a handshake.
 const USUAL: Duration = Duration::from_secs(2);
-/// Between two looks whether one has ended.
+/// Interval between checks for free capacity.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The handshakes under way on one port.
+/// The handshakes in progress on one port.
 #[derive(Debug, Default)]
 pub struct Handshakes(VecDeque<(Instant, AbortHandle)>);
 
 impl Handshakes {
-    /// Returns when another may begin.
+    /// Waits until another handshake may start.
     pub async fn make_way(&mut self) {
         let pending = &mut self.0;
         while pending.front().is_some_and(|(_, shaking)| shaking.is_finished()) {
@@ -38,7 +38,7 @@ impl Handshakes {
         }
     }
 
-    /// One has begun, in this task.
+    /// Registers a handshake's task.
     pub fn add(&mut self, task: AbortHandle) {
         self.0.push_back((Instant::now(), task));
     }

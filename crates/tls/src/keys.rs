@@ -1,7 +1,8 @@
-//! Private keys in the forms that OpenSSL writes.
+//! Parses private keys in the formats that OpenSSL writes.
 //!
-//! Encrypted ones are PKCS #8 today (`BEGIN ENCRYPTED PRIVATE KEY`). Before OpenSSL 3 they had a form of their own,
-//! with the name of the cipher above the key (`DEK-Info: DES-EDE3-CBC,…`): `openssl genrsa -des3` made that.
+//! Encrypted keys now use PKCS #8 (`BEGIN ENCRYPTED PRIVATE KEY`). Before OpenSSL 3,
+//! `openssl genrsa -des3` wrote a legacy format with the cipher in a header
+//! (`DEK-Info: DES-EDE3-CBC,…`).
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockDecryptMut, KeyIvInit};
@@ -14,13 +15,13 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use crate::certificate::first_element;
 
 const NO_PASSWORD: &str = "the key is encrypted, and there is no password for it";
-const WRONG_PASSWORD: &str = "the password does not open the key";
-const HOW_TO_CONVERT: &str = "`openssl pkcs8 -topk8 -v2 aes-256-cbc` gives it one that is";
+const WRONG_PASSWORD: &str = "the password does not decrypt the key";
+const HOW_TO_CONVERT: &str = "`openssl pkcs8 -topk8 -v2 aes-256-cbc` converts it";
 
-/// The first private key of a text in PEM, whose lines have no blanks around them.
+/// Parses the first private key in PEM text with trimmed lines.
 ///
 /// # Errors
-/// When there is none, or it stays closed.
+/// If there is no key or it cannot be decrypted.
 pub(crate) fn read(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let mut lines = text.split(|byte| *byte == b'\n');
     let label = format!("-----BEGIN {}-----", EncryptedPrivateKeyInfo::PEM_LABEL);
@@ -35,7 +36,7 @@ pub(crate) fn read(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static
 
 fn cannot_be_read(error: pem::Error) -> String {
     match error {
-        pem::Error::NoItemsFound => "this is no private key".to_owned(),
+        pem::Error::NoItemsFound => "no private key found".to_owned(),
         error => format!("the key cannot be read: {error}"),
     }
 }
@@ -44,15 +45,14 @@ fn of_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, Stri
     if password.is_empty() {
         return Err(NO_PASSWORD.to_owned());
     }
-    // Comments in another encoding may stand before the key.
+    // The key may be preceded by comments that are not UTF-8.
     let text = String::from_utf8_lossy(text);
     let from = text.find("-----BEGIN ENCRYPTED").unwrap_or_default();
     let end = "-----END ENCRYPTED PRIVATE KEY-----";
     let to = text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
     let (_, document) = pkcs8::SecretDocument::from_pem(&text[from..to])
         .map_err(|error| format!("the key cannot be read: {error}"))?;
-    let unknown =
-        || format!("the key is encrypted in a way that is not read here: {HOW_TO_CONVERT}");
+    let unknown = || format!("the key uses an unsupported encryption scheme: {HOW_TO_CONVERT}");
     let info = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(|_| unknown())?;
     let key = match info.decrypt(password) {
         Err(pkcs8::Error::EncryptedPrivateKey(
@@ -64,7 +64,7 @@ fn of_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, Stri
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 
-/// A key in OpenSSL's older form. `cipher` is the name of one and the vector with which it began.
+/// Decrypts a key in OpenSSL's legacy format. `cipher` holds the cipher name and the IV.
 fn of_openssl(
     text: &[u8],
     cipher: &[u8],
@@ -74,8 +74,8 @@ fn of_openssl(
         return Err(NO_PASSWORD.to_owned());
     }
     let cipher = String::from_utf8_lossy(cipher).trim().to_owned();
-    let (name, vector) = cipher.split_once(',').ok_or("the line DEK-Info is damaged")?;
-    let vector = bytes_of_hex(vector).ok_or("the line DEK-Info is damaged")?;
+    let (name, vector) = cipher.split_once(',').ok_or("malformed DEK-Info header")?;
+    let vector = bytes_of_hex(vector).ok_or("malformed DEK-Info header")?;
     let headers = [b"Proc-Type:".as_slice(), b"DEK-Info:"];
     let is_header = |line: &&[u8]| headers.iter().any(|header| line.starts_with(header));
     let body =
@@ -92,14 +92,14 @@ fn of_openssl(
         "AES-256-CBC" => open::<cbc::Decryptor<aes::Aes256>>(&closed, &vector, password),
         _ => {
             return Err(format!(
-                "the cipher {name} of this key is not read here: {HOW_TO_CONVERT}"
+                "the cipher {name} of this key is not supported: {HOW_TO_CONVERT}"
             ));
         }
     };
-    // A wrong password may leave something that ends as it should.
+    // A wrong password may still yield valid padding.
     let key = opened.filter(|key| first_element(key).is_some_and(|first| first.len() == key.len()));
     PrivateKeyDer::from_pem(kind, key.ok_or(WRONG_PASSWORD)?)
-        .ok_or_else(|| "this is no private key".to_owned())
+        .ok_or_else(|| "no private key found".to_owned())
 }
 
 fn open<C: KeyIvInit + BlockDecryptMut>(
@@ -107,7 +107,7 @@ fn open<C: KeyIvInit + BlockDecryptMut>(
     vector: &[u8],
     password: &[u8],
 ) -> Option<Vec<u8>> {
-    // OpenSSL's way from a password to a key: each digest is also over the one before.
+    // OpenSSL's `EVP_BytesToKey`: each digest also covers the previous one.
     let salt = vector.get(..8)?;
     let (mut key, mut digest) = (Vec::new(), Vec::new());
     while key.len() < C::key_size() {

@@ -1,11 +1,11 @@
-//! TLS: what the settings say about it, and the sessions made of that.
+//! TLS configuration and sessions.
 //!
-//! Owns the reading of certificates and keys, who is trusted, the change of all that while connections
-//! exist, and two forms of a secured connection: [`Session`], for a loop that drives its socket itself
-//! and counts every copy (the data port, replication), and [`Wire`], a stream like any other (gRPC, the
-//! sentinel's clients). Decides nothing about who may do what: a certificate's name is handed on.
+//! Covers certificate and key loading, trust, hot reload, and two connection types: [`Session`],
+//! for event loops that drive their own sockets and minimize copies (the data port, replication),
+//! and [`Wire`], an ordinary async stream (gRPC, sentinel clients). It does no authorization, and
+//! only exposes the certificate's name.
 //!
-//! **Invariant:** rules in force have been read whole; a wrong file leaves those before in force.
+//! **Invariant:** a reload is atomic; an invalid file leaves the previous configuration in effect.
 
 mod certificate;
 mod files;

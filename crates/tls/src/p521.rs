@@ -1,4 +1,4 @@
-//! ECDSA on the curve P-521, which `ring` does not have: certificates that others have are shown and judged.
+//! ECDSA signing and verification on P-521, which `ring` does not support.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,15 +16,15 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
-/// Bytes of a number on this curve.
+/// Size of a field element.
 const FIELD_BYTES: usize = 66;
 
-/// The name of the curve, 1.3.132.0.35, as keys have it.
+/// The curve's OID, 1.3.132.0.35, as encoded in keys.
 const CURVE: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x23];
 
-/// Our key, if it is one on this curve.
+/// Returns a signer if the key is a P-521 key.
 pub(crate) fn signer(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn sign::SigningKey>> {
-    // The library would take a shorter key of another curve for one that begins with zeros.
+    // The library would accept a shorter key of another curve as zero-padded.
     if !key.secret_der().windows(CURVE.len()).any(|bytes| bytes == CURVE) {
         return None;
     }
@@ -76,7 +76,7 @@ impl sign::Signer for Key {
     }
 }
 
-/// How signatures of others are judged, by the hash that is signed.
+/// Verifies signatures for one hash function.
 #[derive(Debug)]
 struct Judge {
     signature: AlgorithmIdentifier,
@@ -101,7 +101,7 @@ impl SignatureVerificationAlgorithm for Judge {
     ) -> Result<(), InvalidSignature> {
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        // A hash is a number: with zeros before it, it has the length that the library asks for.
+        // Left-pad the hash with zeros to the length that the library requires.
         let mut number = vec![0; FIELD_BYTES];
         let hash = (self.hash)(message);
         number[FIELD_BYTES - hash.len()..].copy_from_slice(&hash);
@@ -120,7 +120,7 @@ impl SignatureVerificationAlgorithm for Judge {
 /// `ring`'s algorithms and those of this curve.
 pub(crate) fn with(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     static BOTH: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
-    // Made once, for as long as the process lives: rustls asks for that.
+    // Leaked once, since rustls needs `'static` slices.
     *BOTH.get_or_init(|| WebPkiSupportedAlgorithms {
         all: [ring.all, &JUDGES].concat().leak(),
         mapping: [ring.mapping, &[(SCHEME, &JUDGES[..1])]].concat().leak(),

@@ -33,11 +33,12 @@ impl Reloader {
         if before.stamps == self.stamps {
             return;
         }
-        // Key and certificate do not match while only one is replaced. The next change is another attempt.
+        // Key and certificate mismatch while only one has been replaced. The next change triggers a
+        // retry.
         match tls.reload(settings) {
-            Ok(()) => tracing::info!("certificates have changed and are in force"),
+            Ok(()) => tracing::info!("TLS certificates reloaded"),
             Err(error) => {
-                tracing::warn!(%error, "certificates have changed; those from before stay")
+                tracing::warn!(%error, "cannot reload TLS certificates; keeping the previous ones")
             }
         }
     }

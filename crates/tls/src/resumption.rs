@@ -1,4 +1,4 @@
-//! Sessions that clients may take up again without a full handshake: the newest so many, for so long.
+//! The session resumption cache, bounded by size and TTL.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustls::server::StoresServerSessions;
 
-/// Most that are kept when the settings say that there is no limit.
+/// Maximum cache size, also used when the setting is unlimited.
 const COUNT_MAX: usize = 1 << 20;
 
-/// The sessions of a server. Changed rules begin with none.
+/// A server's session cache. A reload starts with an empty one.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     count_max: usize,
@@ -20,12 +20,12 @@ pub(crate) struct Sessions {
 #[derive(Debug, Default)]
 struct Known {
     values: HashMap<Vec<u8>, (Instant, Vec<u8>)>,
-    /// Oldest first; some may have been taken.
+    /// Insertion order. May include sessions that were already removed.
     order: VecDeque<(Instant, Vec<u8>)>,
 }
 
 impl Sessions {
-    /// Keeps at most `count` (0 is no limit) for at most so many seconds.
+    /// Caches at most `count` sessions (0 is unlimited), each for `seconds`.
     pub(crate) fn new(count: usize, seconds: u64) -> Sessions {
         let count_max = if count == 0 { COUNT_MAX } else { count.min(COUNT_MAX) };
         let lifetime = Duration::from_secs(seconds);
@@ -33,7 +33,7 @@ impl Sessions {
     }
 
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {
-        // What a panic has left half done is a cache.
+        // Ignore poisoning: this is only a cache.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -48,7 +48,7 @@ impl StoresServerSessions for Sessions {
         while let Some((since, _)) = known.order.front()
             && (known.order.len() >= self.count_max || !self.is_young(*since))
         {
-            let (since, key) = known.order.pop_front().expect("there is a first");
+            let (since, key) = known.order.pop_front().expect("the queue is not empty");
             if known.values.get(&key).is_some_and(|(newest, _)| *newest == since) {
                 known.values.remove(&key);
             }

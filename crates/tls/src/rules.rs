@@ -1,4 +1,4 @@
-//! What the settings say about TLS, made into what rustls needs.
+//! Builds the rustls configurations from the settings.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::resumption::Sessions;
 use crate::trust::{Anchors, Anyone, Clients, Servers};
 use crate::{files, p521, suites};
 
-/// Why the settings give no TLS.
+/// A TLS configuration error.
 #[derive(Debug, thiserror::Error)]
 #[error("Unable to update TLS configuration: {0}")]
 pub struct TlsError(pub(crate) String);
@@ -34,38 +34,38 @@ impl From<String> for TlsError {
     }
 }
 
-/// How both sides of connections are secured.
+/// The server and client TLS configurations.
 #[derive(Debug, Clone)]
 pub struct Rules {
-    /// For those who connect to us.
+    /// For incoming client connections.
     pub server: Arc<ServerConfig>,
     /// For nodes and sentinels that connect to the gRPC port.
     pub(crate) members: Option<Arc<ServerConfig>>,
-    /// For those to whom we connect.
+    /// For outgoing connections.
     pub client: Arc<ClientConfig>,
-    /// When the first of our certificates ends, in seconds since 1970.
+    /// The earliest expiry time of our certificates, in Unix seconds.
     pub expires: u64,
 }
 
-/// The rules in force; connections that exist keep those under which they began.
+/// The current TLS configuration. Existing connections keep the one they started with.
 #[derive(Debug, Default)]
 pub struct Tls(ArcSwapOption<Rules>);
 
 impl Tls {
-    /// The rules of these settings.
+    /// Loads the configuration from the settings.
     ///
     /// # Errors
-    /// When TLS is wanted and a file is missing or wrong.
+    /// If TLS is enabled and a file is missing or invalid.
     pub fn new(settings: &Settings) -> Result<Arc<Tls>, TlsError> {
         let tls = Tls::default();
         tls.reload(settings)?;
         Ok(Arc::new(tls))
     }
 
-    /// Reads the files anew. After an error everything is as before.
+    /// Reloads the files. On error, the configuration is unchanged.
     ///
     /// # Errors
-    /// When TLS is wanted and a file is missing or wrong.
+    /// If TLS is enabled and a file is missing or invalid.
     pub fn reload(&self, settings: &Settings) -> Result<(), TlsError> {
         let wanted = settings.tls_port != 0 || settings.tls_replication || settings.tls_cluster;
         let rules = if wanted { Some(Arc::new(Rules::new(settings)?)) } else { None };
@@ -73,13 +73,13 @@ impl Tls {
         Ok(())
     }
 
-    /// The rules, if anything uses TLS.
+    /// The current configuration, if TLS is enabled.
     pub fn rules(&self) -> Option<Arc<Rules>> {
         self.0.load_full()
     }
 }
 
-/// Whether a change of this setting is one of the rules.
+/// Whether changing this setting requires a TLS reload.
 pub fn is_about_tls(setting: &str) -> bool {
     setting.starts_with("tls-")
 }
@@ -145,8 +145,8 @@ fn provider(settings: &Settings) -> Result<Arc<CryptoProvider>, TlsError> {
     Ok(Arc::new(provider))
 }
 
-/// A certificate with its key, if there is one; `chain` and `key` are paths with the names of their
-/// settings.
+/// Loads a certificate chain and its key, if configured. `chain` and `key` are
+/// `(path, setting name)` pairs.
 pub(crate) fn identity(
     provider: &CryptoProvider,
     chain: (&str, &str),
@@ -172,13 +172,13 @@ pub(crate) fn identity(
         signer.public_key().is_none_or(|public| *public == *shown.public_key_info)
     };
     let certificates = in_order(certificates, is_own).ok_or_else(|| {
-        TlsError(format!("the key in {key} is not that of the certificate in {chain}"))
+        TlsError(format!("the key in {key} does not match the certificate in {chain}"))
     })?;
     Ok(Some(Arc::new(CertifiedKey::new(certificates, signer))))
 }
 
-/// The certificates as they have to be shown: ours, then who has issued it, and so on. Files have them in any
-/// order. `None` if none is ours.
+/// Orders the chain leaf first, since files may use any order. Returns `None` if no certificate is
+/// ours.
 fn in_order(
     mut certificates: Vec<CertificateDer<'static>>,
     is_own: impl Fn(&Certificate<'_>) -> bool,
@@ -198,12 +198,12 @@ fn in_order(
             None => break,
         }
     }
-    // What is no part of the chain was put there for a reason that we do not know.
+    // Keep unrelated certificates, which may be there on purpose.
     ordered.append(&mut certificates);
     Some(ordered)
 }
 
-/// Who is trusted: the certificates in a file, and in those of a folder, if either is named.
+/// Loads the trust anchors from a file and a directory, if either is configured.
 pub(crate) fn anchors(
     provider: &CryptoProvider,
     file: &str,

@@ -1,13 +1,12 @@
-//! One end of a TLS connection whose socket somebody else drives.
+//! One end of a TLS connection whose socket is driven by the caller.
 //!
-//! Looks like a non-blocking socket: [`Session::read`] and [`Session::write`] are given the real one's
-//! operations and speak of plain bytes. Nothing is kept between calls but what cannot be used yet (a
-//! part of a record), does not fit (the end of one that is larger than the reader's buffer) or was not
-//! taken by the socket; the room for encrypted bytes is the thread's. So an idle connection owns no
-//! buffers, and a record is copied once on its way.
+//! Behaves like a non-blocking socket: [`Session::read`] and [`Session::write`] take the real
+//! socket's operations and exchange plaintext. Between calls it buffers only a partial record,
+//! plaintext that did not fit the reader's buffer, and unsent ciphertext. The scratch buffers for
+//! ciphertext are thread-local, so an idle connection owns no buffers and each record is copied
+//! once.
 //!
-//! **Invariant:** a byte counts as written when the socket has taken the record that it is in, and not
-//! before.
+//! **Invariant:** a byte is reported as written only once the socket has accepted its whole record.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -26,22 +25,22 @@ use tokio::io::ReadBuf;
 
 use crate::certificate;
 
-/// A record is at most this long (RFC 8446, 5.2, and the header).
+/// Maximum record size, including the header (RFC 8446, 5.2).
 const RECORD_BYTES_MAX: usize = (16 << 10) + 256 + 5;
-/// What may be held of a message of the handshake that is not complete: rustls takes messages of up to
-/// 64 KiB, in records.
+/// Maximum buffered size of an incomplete handshake message. rustls accepts up to 64 KiB, plus
+/// record framing.
 const HELD_BYTES_MAX: usize = 96 << 10;
-/// What a first message begins with: one of the handshake, or an alert.
+/// Valid content types of the first record: handshake or alert.
 const FIRST_BYTES: [u8; 2] = [0x16, 0x15];
 /// Encrypted bytes read at a time.
 const READ_BYTES: usize = 64 << 10;
-/// Plain bytes encrypted at a time.
+/// Plaintext bytes encrypted at a time.
 const WRITE_BYTES: usize = 64 << 10;
-/// What encryption adds to a fragment of 16 KiB, at most.
+/// Maximum encryption overhead per 16 KiB fragment.
 const OVERHEAD_BYTES: usize = 64;
 
 thread_local! {
-    /// Encrypted bytes on their way in, and out.
+    /// Scratch buffers for incoming and outgoing ciphertext.
     static INCOMING: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     static OUTGOING: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
@@ -50,7 +49,7 @@ thread_local! {
 pub trait Receive: FnMut(&mut [u8]) -> Poll<io::Result<usize>> {}
 impl<F: FnMut(&mut [u8]) -> Poll<io::Result<usize>>> Receive for F {}
 
-/// Writes to the socket as much as it takes: `WouldBlock` if that is nothing.
+/// Writes to the socket without blocking. Returns `WouldBlock` if nothing was written.
 pub trait Send: FnMut(&[u8]) -> io::Result<usize> {}
 impl<F: FnMut(&[u8]) -> io::Result<usize>> Send for F {}
 
@@ -58,28 +57,28 @@ impl<F: FnMut(&[u8]) -> io::Result<usize>> Send for F {}
 #[derive(Debug)]
 pub struct Session {
     side: Side,
-    /// Received, and not done with: a part of a record, or of a message of the handshake. What is
-    /// there has been seen by rustls, which remembers where it stands in it.
+    /// Unconsumed input: a partial record or handshake message. rustls has seen these bytes and
+    /// tracks its position in them.
     held: Vec<u8>,
     kept: Kept,
-    /// For how many bytes of the next `write` the end of `outgoing` stands.
+    /// Number of leading bytes of the next `write` that are already encrypted.
     promised: usize,
-    /// Whether the peer has said anything.
+    /// Whether any bytes have been received.
     heard: bool,
 }
 
-/// What could not be handed on yet.
+/// Data buffered between calls.
 #[derive(Debug, Default)]
 struct Kept {
-    /// Decrypted, and not read; from `plain_at` on.
+    /// Unread plaintext, starting at `plain_at`.
     plain: Vec<u8>,
     plain_at: usize,
-    /// Encrypted, and not taken by the socket.
+    /// Unsent ciphertext.
     outgoing: Vec<u8>,
     outgoing_at: usize,
-    /// The peer has said that it sends no more.
+    /// Whether the peer has closed its side.
     ended: bool,
-    /// Something was wrong: rustls is not to be asked again.
+    /// Set after a fatal error. rustls must not be called again.
     broken: bool,
 }
 
@@ -94,10 +93,10 @@ impl fmt::Debug for Side {
     }
 }
 
-/// What both sides can do, which rustls has as two functions.
+/// A common interface over rustls's client and server connections.
 trait Machine {
     type Data;
-    /// Whether a message of the protocol's own is to be sent.
+    /// Whether a protocol message is waiting to be sent.
     fn has_message(&self) -> bool;
     fn step<'c, 'i>(&'c mut self, incoming: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Self::Data>;
 }
@@ -122,7 +121,7 @@ impl Machine for UnbufferedClientConnection {
     }
 }
 
-/// Where plain bytes go in.
+/// Encrypts outgoing records.
 trait Outlet {
     fn encrypt(&mut self, bytes: &[u8], room: &mut [u8]) -> Result<usize, EncryptError>;
     fn close(&mut self, room: &mut [u8]) -> Result<usize, EncryptError>;
@@ -149,23 +148,23 @@ macro_rules! machine {
 }
 
 impl Session {
-    /// The end of somebody who was connected to.
+    /// Creates the server side of a connection.
     ///
     /// # Errors
-    /// When the rules cannot be followed.
+    /// If the configuration is invalid.
     pub fn server(config: Arc<ServerConfig>) -> Result<Session, rustls::Error> {
         Ok(Session::new(Side::Server(UnbufferedServerConnection::new(config)?)))
     }
 
-    /// The end of somebody who has connected to a host.
+    /// Creates the client side of a connection to `host`.
     ///
     /// # Errors
-    /// When the rules cannot be followed.
+    /// If the configuration is invalid.
     pub fn client(config: Arc<ClientConfig>, host: &str) -> Result<Session, rustls::Error> {
         let name = server_name(host);
         let mut session =
             Session::new(Side::Client(UnbufferedClientConnection::new(config, name)?));
-        // Has the first message made.
+        // Generate the ClientHello.
         session.process(&mut [], &mut ReadBuf::new(&mut []))?;
         Ok(session)
     }
@@ -174,33 +173,33 @@ impl Session {
         Session { side, held: Vec::new(), kept: Kept::default(), promised: 0, heard: false }
     }
 
-    /// Whether plain bytes can be exchanged.
+    /// Whether the handshake is complete.
     pub fn is_established(&self) -> bool {
         !machine!(&self.side, machine => machine.is_handshaking())
     }
 
-    /// Whether there is something to read without asking the socket.
+    /// Whether a read can complete without the socket.
     pub fn has_plain(&self) -> bool {
         self.kept.plain_at < self.kept.plain.len() || self.kept.ended
     }
 
-    /// Whether the socket has to take more before anything else is written.
+    /// Whether buffered ciphertext must be flushed before the next write.
     pub fn has_output(&self) -> bool {
         self.kept.outgoing_at < self.kept.outgoing.len()
     }
 
-    /// The common name in the certificate that the peer has shown, if it has shown any.
+    /// The common name in the peer's certificate, if it presented one.
     pub fn peer_name(&self) -> Option<String> {
         let shown: Option<&[CertificateDer<'_>]> =
             machine!(&self.side, machine => machine.peer_certificates());
         certificate::common_name(shown?.first()?)
     }
 
-    /// Reads plain bytes: as many as have arrived and fit; none at the end of the stream, and none
-    /// while hands are shaken.
+    /// Reads as much plaintext as is available and fits. Reads nothing at EOF or during the
+    /// handshake.
     ///
     /// # Errors
-    /// When the socket fails, or the peer does not keep to TLS; it is told so.
+    /// On a socket error, or on a TLS protocol error, for which the peer gets an alert.
     pub fn read(
         &mut self,
         into: &mut ReadBuf<'_>,
@@ -221,19 +220,19 @@ impl Session {
                 }
                 let received = std::task::ready!(receive(&mut room[held..wanted]))?;
                 if received == 0 {
-                    // Without a word of farewell, as a process that dies.
+                    // EOF without `close_notify`, as when a process dies.
                     self.kept.ended = true;
                     return Poll::Ready(Ok(()));
                 }
                 if !std::mem::replace(&mut self.heard, true) && !FIRST_BYTES.contains(&room[0]) {
-                    // An alert would be noise to it.
+                    // A non-TLS peer would not understand an alert.
                     return Poll::Ready(Err(invalid("the peer does not speak TLS")));
                 }
                 room[..held].copy_from_slice(&self.held);
                 let all = held + received;
                 let used = self.process(&mut room[..all], into);
                 if self.has_output() {
-                    // An answer of the protocol's own, or the reason why it ends here.
+                    // A protocol reply or a fatal alert.
                     self.flush(&mut send)?;
                 }
                 let used = used.map_err(invalid)?;
@@ -247,14 +246,14 @@ impl Session {
 
     fn hold(&mut self, rest: &[u8]) -> io::Result<()> {
         if rest.len() > HELD_BYTES_MAX {
-            return Err(invalid("a message never ends"));
+            return Err(invalid("TLS message too large"));
         }
-        // An idle connection is to own nothing.
+        // Reallocate, so that an idle connection holds no buffer.
         self.held = rest.to_vec();
         Ok(())
     }
 
-    /// Gives received bytes to rustls; how many of them are done with.
+    /// Feeds received bytes to rustls. Returns the number consumed.
     fn process(
         &mut self,
         incoming: &mut [u8],
@@ -264,11 +263,11 @@ impl Session {
         machine!(side, machine => run(machine, incoming, into, kept, |_| ())).map(|(used, _)| used)
     }
 
-    /// Writes plain bytes: as many as the socket has taken. Who is told that some were not taken has to
-    /// offer the same ones again, or nothing any more.
+    /// Writes plaintext and returns the number of bytes accepted. After a short write, any further
+    /// call must start with the same remaining bytes.
     ///
     /// # Errors
-    /// `WouldBlock` when the socket takes nothing now; else when it fails.
+    /// `WouldBlock` if nothing can be written now, or a socket error.
     pub fn write(&mut self, bytes: &[u8], mut send: impl Send) -> io::Result<usize> {
         self.flush(&mut send)?;
         if self.has_output() {
@@ -299,7 +298,7 @@ impl Session {
         })
     }
 
-    /// Encrypts into `room`; gives how many bytes that became.
+    /// Encrypts into `buf` and returns the ciphertext length.
     fn encrypt(&mut self, bytes: &[u8], room: &mut Vec<u8>) -> io::Result<usize> {
         let wanted = bytes.len() + (bytes.len() / (16 << 10) + 2) * OVERHEAD_BYTES;
         if room.len() < wanted {
@@ -317,17 +316,17 @@ impl Session {
         if outgoing.is_empty() {
             return Ok(len);
         }
-        // Messages of the protocol's own come before: rare enough to be copied.
+        // Pending protocol messages go first. This is rare, so copying is fine.
         let mut all = std::mem::take(outgoing);
         all.extend_from_slice(&room[..len]);
         *room = all;
         Ok(room.len())
     }
 
-    /// Does something that needs an established connection whose both directions are open.
+    /// Runs an action that needs an established connection, open in both directions.
     fn when_open<T>(&mut self, action: impl FnOnce(&mut dyn Outlet) -> T) -> io::Result<T> {
         let Session { side, kept, held, .. } = self;
-        // Has no room: what might still come of `held` is kept.
+        // Zero capacity, so any plaintext from `held` is buffered.
         let mut nowhere = ReadBuf::new(&mut []);
         let (used, done) =
             machine!(side, machine => run(machine, held, &mut nowhere, kept, action))
@@ -336,7 +335,7 @@ impl Session {
         done.ok_or_else(|| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Has the socket take what is encrypted, as far as it does.
+    /// Writes as much buffered ciphertext as the socket accepts.
     ///
     /// # Errors
     /// When the socket fails.
@@ -354,7 +353,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the peer that nothing more comes, if the socket takes it at once.
+    /// Sends `close_notify`, if that is possible without blocking.
     pub fn say_goodbye(&mut self, mut send: impl Send) {
         if self.has_output() || !self.is_established() {
             return;
@@ -362,7 +361,7 @@ impl Session {
         let mut room = [0; 2 * OVERHEAD_BYTES];
         let said = self.when_open(|traffic| traffic.close(&mut room));
         if let Ok(Ok(len)) = said {
-            // It goes with or without this word.
+            // Best effort: the connection closes either way.
             let _gone = send(&room[..len]);
         }
     }
@@ -379,26 +378,26 @@ impl Kept {
         }
     }
 
-    /// Hands plain bytes to the reader, and keeps those that do not fit.
+    /// Copies plaintext to the reader and buffers the excess.
     fn take(&mut self, bytes: &[u8], into: &mut ReadBuf<'_>) {
         let fits = if self.plain.is_empty() { bytes.len().min(into.remaining()) } else { 0 };
         into.put_slice(&bytes[..fits]);
         self.plain.extend_from_slice(&bytes[fits..]);
     }
 
-    /// Puts a message of the protocol's own behind what is to be sent.
+    /// Appends a protocol message to the output.
     fn encode(&mut self, mut write: impl FnMut(&mut [u8]) -> Result<usize, EncodeError>) {
         let from = self.outgoing.len();
         if let Err(EncodeError::InsufficientSize(size)) = write(&mut []) {
             self.outgoing.resize(from + size.required_size, 0);
             let written = write(&mut self.outgoing[from..]);
-            self.outgoing.truncate(from + written.expect("the room is as large as was asked for"));
+            self.outgoing.truncate(from + written.expect("the buffer has the required size"));
         }
     }
 }
 
-/// Has rustls look at all of `incoming`: what it has not done with before, and what has come since.
-/// Gives how much of it is done with now and, if plain bytes may be written, what `when_open` made.
+/// Runs rustls over `incoming`: the unconsumed bytes followed by new ones. Returns the number
+/// consumed and, if the connection is writable, the result of `when_open`.
 fn run<M: Machine, T>(
     machine: &mut M,
     incoming: &mut [u8],
@@ -439,12 +438,12 @@ fn run<M: Machine, T>(
             Ok(ConnectionState::WriteTraffic(mut traffic)) => {
                 return Ok((used + discard, Some(when_open(&mut traffic))));
             }
-            // Early data are not asked for.
-            Ok(_) => return Err(rustls::Error::General("an unknown state".to_owned())),
+            // Early data is not enabled.
+            Ok(_) => return Err(rustls::Error::General("unexpected connection state".to_owned())),
             Err(error) => {
                 kept.broken = true;
-                // The alert that names it. More must not be asked of rustls: it would look at the bad
-                // bytes once more, which it takes for our mistake.
+                // Encode only the alert. Any further call would make rustls reprocess the bad
+                // bytes, which it treats as API misuse.
                 while machine.has_message()
                     && let Ok(ConnectionState::EncodeTlsData(mut message)) =
                         machine.step(&mut []).state
@@ -465,7 +464,7 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + std::marker::Send + Sync>>
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The name under which a server is asked for. Its certificate need not have it.
+/// Returns the SNI name for a host. The server's certificate need not match it.
 pub(crate) fn server_name(host: &str) -> ServerName<'static> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let unnamed = || ServerName::IpAddress(std::net::IpAddr::from([0, 0, 0, 0]).into());

@@ -1,5 +1,4 @@
-//! A socket under a [`Session`], with the operations of one without: those of tokio that need no
-//! exclusive access.
+//! A TCP socket with a TLS [`Session`], offering tokio's shared-reference socket operations.
 
 use std::cell::RefCell;
 use std::io;
@@ -11,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::session::Session;
 
-/// A secured connection of one thread.
+/// A single-threaded TLS connection.
 #[derive(Debug)]
 pub struct Secured {
     socket: TcpStream,
@@ -19,32 +18,32 @@ pub struct Secured {
 }
 
 impl Secured {
-    /// Goes on with a socket on which hands have been shaken.
+    /// Wraps a socket whose handshake is complete.
     pub fn new(socket: TcpStream, session: Session) -> Secured {
         Secured { socket, session: RefCell::new(session) }
     }
 
-    /// The socket below.
+    /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    /// The common name in the certificate that the peer has shown, if it has shown any.
+    /// The common name in the peer's certificate, if it presented one.
     pub fn peer_name(&self) -> Option<String> {
         self.session.borrow().peer_name()
     }
 
-    /// Reads what has arrived, or registers to be woken.
+    /// Reads available data, or registers the waker.
     ///
     /// # Errors
-    /// When the socket fails, or the peer does not keep to TLS.
+    /// On a socket or TLS protocol error.
     pub fn poll_read(
         &mut self,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let Secured { socket, session } = self;
-        // Both closures want it, never at the same time.
+        // Both closures borrow the socket, but never at the same time.
         let socket = RefCell::new(socket);
         let receive = |room: &mut [u8]| {
             let mut room = ReadBuf::new(room);
@@ -54,10 +53,10 @@ impl Secured {
         session.get_mut().read(into, receive, |bytes| socket.borrow().try_write(bytes))
     }
 
-    /// Reads what has arrived.
+    /// Reads available data without blocking.
     ///
     /// # Errors
-    /// `WouldBlock` if nothing has; else when the socket fails or the peer does not keep to TLS.
+    /// `WouldBlock` if there is none, or a socket or TLS protocol error.
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut into = ReadBuf::new(buffer);
         let read = self.session.borrow_mut().read(
@@ -71,10 +70,10 @@ impl Secured {
         }
     }
 
-    /// Writes as much as the socket takes now. What it does not take has to be offered again.
+    /// Writes without blocking. The caller must retry with the same unwritten bytes.
     ///
     /// # Errors
-    /// `WouldBlock` if that is nothing; else when the socket fails.
+    /// `WouldBlock` if nothing was written, or a socket error.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.session.borrow_mut().write(bytes, |bytes| self.socket.try_write(bytes))
     }
@@ -106,10 +105,10 @@ fn pending(result: io::Result<usize>) -> Poll<io::Result<usize>> {
 }
 
 impl Session {
-    /// Exchanges messages until plain bytes can be. Bounded in bytes, not in time.
+    /// Performs the handshake. Buffered bytes are limited, but there is no timeout.
     ///
     /// # Errors
-    /// When the peer goes away or does not keep to TLS.
+    /// If the peer disconnects or violates the protocol.
     pub async fn shake_hands(&mut self, socket: &TcpStream) -> io::Result<()> {
         loop {
             while self.has_output() {

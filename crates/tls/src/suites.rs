@@ -1,12 +1,11 @@
-//! Protocol versions and ciphers by the names that OpenSSL gives them, in which Redis's settings
-//! speak.
+//! Protocol versions and cipher suites by their OpenSSL names, as used in Redis's settings.
 
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::p521;
 
-/// Words that mean a group of ciphers in OpenSSL's lists, and the ciphers that `ring` has of it.
+/// A cipher suite that `ring` supports, with its OpenSSL name and group keywords.
 struct Suite {
     id: CipherSuite,
     name: &'static str,
@@ -46,19 +45,19 @@ const TLS12: &[Suite] = &[
     },
 ];
 
-/// What all of them are.
+/// Keywords that match every supported suite.
 const ALL: &[&str] =
     &["ALL", "DEFAULT", "HIGH", "ECDHE", "EECDH", "kECDHE", "kEECDH", "TLSv1.2", "AEAD"];
 
 impl Suite {
-    /// Whether a word of a list means this one; `+` joins conditions.
+    /// Whether a cipher list item matches this suite. `+` combines conditions.
     fn is_meant_by(&self, word: &str) -> bool {
         word.split('+')
             .all(|part| self.name == part || ALL.contains(&part) || self.groups.contains(&part))
     }
 }
 
-/// The suites of TLS 1.2 that a list like `HIGH:!CHACHA20` leaves, in its order.
+/// Returns the TLS 1.2 suites that a list like `HIGH:!CHACHA20` selects, in order.
 fn tls12(list: &str) -> Vec<CipherSuite> {
     let mut chosen: Vec<&Suite> = Vec::new();
     let mut killed: Vec<&Suite> = Vec::new();
@@ -103,11 +102,11 @@ fn tls13(list: &str) -> Vec<CipherSuite> {
         .collect()
 }
 
-/// All algorithms that there are.
+/// Returns a provider with all supported algorithms.
 ///
-/// `ring` has no key exchange that withstands quantum computers, which rustls calls a reason to leave it;
-/// the provider that does takes minutes to build, and whoever records our links today needs a machine
-/// that nobody has.
+/// rustls deprecates `ring` for its lack of post-quantum key exchange. The alternative provider
+/// takes minutes to build, and decrypting recorded traffic needs a quantum computer that does not
+/// exist yet.
 #[allow(deprecated)]
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
@@ -119,7 +118,7 @@ pub(crate) fn provider() -> CryptoProvider {
 /// Restricts the provider to `tls-ciphers` and `tls-ciphersuites`; an empty list restricts nothing.
 ///
 /// # Errors
-/// Names a list of which nothing is known.
+/// If a list selects no supported suite.
 pub(crate) fn restrict(
     provider: &mut CryptoProvider,
     ciphers: &str,
@@ -147,17 +146,17 @@ pub(crate) fn restrict(
     Ok(())
 }
 
-/// The versions of `tls-protocols`; none are all.
+/// Parses `tls-protocols`. An empty list enables all versions.
 ///
 /// # Errors
-/// Names a list of which nothing is spoken here.
+/// If the list has an unknown version or no supported one.
 pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut versions = Vec::new();
     for word in list.split_ascii_whitespace() {
         match word.to_ascii_lowercase().as_str() {
             "tlsv1.3" => versions.push(&rustls::version::TLS13),
             "tlsv1.2" => versions.push(&rustls::version::TLS12),
-            // Broken, and so not spoken.
+            // Insecure, so not supported.
             "tlsv1" | "tlsv1.1" => {}
             _ => return Err(format!("tls-protocols has an unknown version: '{word}'")),
         }
@@ -165,7 +164,7 @@ pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
     match (versions.is_empty(), list.trim().is_empty()) {
         (true, true) => Ok(rustls::DEFAULT_VERSIONS.to_vec()),
         (true, false) => {
-            Err("tls-protocols needs TLSv1.2 or TLSv1.3; older ones are not spoken".to_owned())
+            Err("tls-protocols needs TLSv1.2 or TLSv1.3; older ones are not supported".to_owned())
         }
         _ => Ok(versions),
     }

@@ -1,4 +1,4 @@
-//! Connections of the operator's tools, which wait for what they ask.
+//! TLS client connections for command-line tools, including blocking ones.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -13,22 +13,22 @@ use crate::suites;
 use crate::trust::Anyone;
 use crate::wire::{Wire, connect_with};
 
-/// What `redis-cli --tls` takes; an empty text is an option that was not given.
+/// The options of `redis-cli --tls`. An empty string means unset.
 #[derive(Debug, Clone, Default)]
 pub struct ToolOptions<'a> {
-    /// File with the certificates that are trusted.
+    /// The CA certificate file.
     pub trusted_file: &'a str,
-    /// Folder with such files.
+    /// The CA certificate directory.
     pub trusted_folder: &'a str,
-    /// Certificate to show.
+    /// The client certificate file.
     pub certificate: &'a str,
-    /// Its key.
+    /// The client key file.
     pub key: &'a str,
-    /// Whether any server is trusted.
+    /// Whether to skip server certificate verification.
     pub insecure: bool,
 }
 
-/// How a tool connects.
+/// A tool's TLS client configuration.
 #[derive(Debug, Clone)]
 pub struct Tool(Arc<ClientConfig>);
 
@@ -36,7 +36,7 @@ impl Tool {
     /// Reads the files.
     ///
     /// # Errors
-    /// When one is missing or wrong, or nobody is trusted.
+    /// If a file is missing or invalid, or no CA is configured.
     pub fn new(options: &ToolOptions<'_>) -> Result<Tool, TlsError> {
         let provider = Arc::new(suites::provider());
         let shown =
@@ -46,16 +46,16 @@ impl Tool {
             false => anchors(&provider, options.trusted_file, options.trusted_folder)?,
         };
         if anchors.is_none() && !options.insecure {
-            let why = "it needs --cacert or --cacertdir to know whom to trust, or --insecure";
+            let why = "TLS needs --cacert or --cacertdir to verify the server, or --insecure";
             return Err(TlsError(why.to_owned()));
         }
         Ok(Tool(client(&provider, rustls::DEFAULT_VERSIONS, shown, anchors)?))
     }
 
-    /// Connects without keeping a thread waiting.
+    /// Connects asynchronously.
     ///
     /// # Errors
-    /// When nobody answers, or not as the options want it.
+    /// If the connection or the handshake fails.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
         connect_with(Some(self.0.clone()), host, port).await
     }
@@ -75,10 +75,10 @@ impl Tool {
             .min()
     }
 
-    /// Speaks TLS over this connection, within its time limits.
+    /// Performs a blocking handshake on `stream`, using its timeouts.
     ///
     /// # Errors
-    /// When the server does not.
+    /// If the handshake fails.
     pub fn secure(
         &self,
         host: &str,

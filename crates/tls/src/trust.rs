@@ -1,11 +1,10 @@
-//! Whose certificates are accepted.
+//! Certificate verification.
 //!
-//! The judge is webpki, with two exceptions in favour of what Redis accepts and many installations
-//! have. It refuses certificates of version 1, which `openssl x509 -req` makes unless it is told
-//! extensions (up to OpenSSL 3.1; Redis's own script for test certificates does so), and one that is
-//! its own issuer. Here the former count if a trusted certificate has signed them, the latter if they
-//! are trusted themselves. As in Redis, the names in a server's certificate are not compared with
-//! where it was found: whoever has a certificate of the same authority is one of us.
+//! Uses webpki, with two exceptions for common certificates that Redis accepts. webpki rejects
+//! version 1 certificates, which `openssl x509 -req` creates without extensions (up to OpenSSL 3.1,
+//! as in Redis's test certificate script), and self-signed ones. Here the former are accepted if
+//! signed by a trusted certificate, and the latter if trusted directly. As in Redis, there is no
+//! hostname verification: any certificate from a trusted CA is accepted.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use rustls::{
 
 use crate::certificate::Certificate;
 
-/// The certificates that are trusted.
+/// The trust anchors.
 #[derive(Debug)]
 pub(crate) struct Anchors {
     certificates: Vec<CertificateDer<'static>>,
@@ -31,10 +30,10 @@ pub(crate) struct Anchors {
 }
 
 impl Anchors {
-    /// Trusts these.
+    /// Builds the trust store.
     ///
     /// # Errors
-    /// When one of them cannot be one.
+    /// If a certificate is not a valid trust anchor.
     pub(crate) fn new(
         certificates: Vec<CertificateDer<'static>>,
         provider: &CryptoProvider,
@@ -47,7 +46,7 @@ impl Anchors {
         Ok(Anchors { certificates, roots: Arc::new(roots), algorithms })
     }
 
-    /// The verdict on what webpki refuses on principle; `None` if that is to judge.
+    /// Verifies a version 1 or directly trusted certificate. Returns `None` to defer to webpki.
     fn judge(&self, shown: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
         let certificate = Certificate::parse(shown)?;
         let is_trusted = self.certificates.iter().any(|known| known == shown);
@@ -69,7 +68,8 @@ impl Anchors {
         })
     }
 
-    /// Whether the peer has the key of a certificate that webpki does not read; `None` if it does.
+    /// Verifies a handshake signature for a version 1 certificate. Returns `None` to defer to
+    /// webpki.
     fn check_signature(
         &self,
         message: &[u8],
@@ -95,7 +95,7 @@ impl Anchors {
     }
 }
 
-/// What both judges say of signatures: webpki's verdict, but for certificates that it does not read.
+/// The signature checks of both verifiers. They use webpki, except for version 1 certificates.
 macro_rules! judge_signatures {
     () => {
         fn verify_tls12_signature(
@@ -126,7 +126,7 @@ macro_rules! judge_signatures {
     };
 }
 
-/// Judges the certificates of clients.
+/// Verifies client certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Clients {
     anchors: Arc<Anchors>,
@@ -197,7 +197,7 @@ impl ClientCertVerifier for Clients {
     judge_signatures!();
 }
 
-/// Judges the certificates of servers.
+/// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct Servers {
     anchors: Arc<Anchors>,
@@ -236,7 +236,7 @@ impl ServerCertVerifier for Servers {
             now,
         );
         match verdict {
-            // Comes last: everything else about it is in order.
+            // The name is checked last, so all other checks have passed.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
@@ -247,7 +247,7 @@ impl ServerCertVerifier for Servers {
     judge_signatures!();
 }
 
-/// Takes whatever a server shows (`--insecure`).
+/// Accepts any server certificate (`--insecure`).
 #[derive(Debug)]
 pub(crate) struct Anyone(pub(crate) WebPkiSupportedAlgorithms);
 

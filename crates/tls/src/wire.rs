@@ -1,4 +1,4 @@
-//! Secured connections as streams like any other: for gRPC, and for a sentinel's clients.
+//! TLS connections as ordinary async streams, for gRPC and sentinel clients.
 
 use std::io;
 use std::pin::Pin;
@@ -17,22 +17,22 @@ use crate::certificate;
 use crate::rules::Tls;
 use crate::session::server_name;
 
-/// How often a connection is asked for, and how long there is no answer before that.
+/// Maximum number of connection attempts, and the delay between them.
 const ATTEMPTS: usize = 10;
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(300);
-/// How long shaking hands may take.
+/// The TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection, secured or not.
+/// A plaintext or TLS connection.
 #[derive(Debug)]
 pub enum Wire {
-    /// In the clear.
+    /// Plaintext.
     Plain(TcpStream),
-    /// Under TLS.
+    /// TLS.
     Secured(Box<TlsStream<TcpStream>>),
 }
 
-/// Calls a method of the stream within.
+/// Delegates a call to the inner stream.
 macro_rules! inner {
     ($wire:expr, $stream:ident => $call:expr) => {
         match $wire.get_mut() {
@@ -77,7 +77,7 @@ impl AsyncWrite for Wire {
 }
 
 impl Wire {
-    /// The socket below.
+    /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
             Wire::Plain(stream) => stream,
@@ -103,23 +103,24 @@ impl Wire {
         exported.map_err(io::Error::other)
     }
 
-    /// The name in the certificate that the peer has shown.
+    /// The common name in the peer's certificate.
     pub fn peer_name(&self) -> Option<String> {
         let Wire::Secured(stream) = self else { return None };
         certificate::common_name(stream.get_ref().1.peer_certificates()?.first()?)
     }
 }
 
-/// Shakes hands with somebody who has connected.
+/// Performs the server-side handshake.
 ///
 /// # Errors
-/// When the peer does not, or not in time.
+/// If the handshake fails or times out.
 pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
     let rules = tls.rules().ok_or_else(|| io::Error::other("no TLS is configured"))?;
     accept_with(rules.server.clone(), stream).await
 }
 
-/// The same for a node or a sentinel, which must show a certificate whatever `tls-auth-clients` says.
+/// Like [`accept`], for a node or sentinel, which must present a certificate regardless of
+/// `tls-auth-clients`.
 ///
 /// # Errors
 /// As for [`accept`].
@@ -134,10 +135,10 @@ async fn accept_with(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result
     Ok(Wire::Secured(Box::new(stream.into())))
 }
 
-/// Connects, and shakes hands if there are rules for that.
+/// Connects, using TLS if `tls` is given.
 ///
 /// # Errors
-/// When nobody answers, or not as the rules want it.
+/// If the connection or the handshake fails.
 pub async fn connect(tls: Option<&Tls>, host: &str, port: u16) -> io::Result<Wire> {
     let config = match tls {
         Some(tls) => Some(tls.rules().ok_or_else(|| io::Error::other("no TLS is configured"))?),
@@ -160,8 +161,8 @@ pub(crate) async fn connect_with(
     Ok(Wire::Secured(Box::new(stream.into())))
 }
 
-/// Connects, resolving the name anew. While nothing comes back it asks again, and goes on waiting for the earlier
-/// answers: one that is far away has the time it needs, and one that comes back is found at once.
+/// Connects with staggered attempts, resolving the name each time. Earlier attempts stay open, so a
+/// distant peer has enough time and a recovering one is reached quickly.
 async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
     for _ in 0..ATTEMPTS {

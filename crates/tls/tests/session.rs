@@ -1,4 +1,4 @@
-//! Two sessions over a line that takes and gives bytes as it likes.
+//! Two sessions over a mock transport with arbitrary short reads and writes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,7 +8,7 @@ use slotward_config::{Config, Settings};
 use slotward_tls::{Session, Tls};
 use tokio::io::ReadBuf;
 
-/// A folder with a certificate that is its own authority.
+/// A directory with a self-signed certificate.
 struct Folder(std::path::PathBuf);
 
 impl Folder {
@@ -39,7 +39,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What stays is in the system's folder for such things.
+        // Best effort: leftovers are in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -54,7 +54,7 @@ impl Random {
     }
 }
 
-/// One direction of the line, which holds so much and moves it in portions of any size.
+/// One direction of the transport, with a limited capacity and arbitrary chunk sizes.
 struct Line {
     bytes: VecDeque<u8>,
     room: usize,
@@ -85,7 +85,7 @@ impl Line {
 
 struct End {
     session: Session,
-    /// Everything it has to say, and how much of that was taken.
+    /// The data to send, and the number of bytes accepted so far.
     says: Vec<u8>,
     said: usize,
     heard: Vec<u8>,
@@ -112,7 +112,7 @@ impl End {
             self.session.flush(|bytes| outgoing.take(bytes)).unwrap();
             return;
         }
-        // The rest of it, or the beginning of the rest.
+        // All remaining bytes, or a prefix of them.
         let rest = &self.says[self.said..];
         let offered = &rest[..rest.len().min(1 + random.below(200_000))];
         match self.session.write(offered, |bytes| outgoing.take(bytes)) {
@@ -147,7 +147,7 @@ fn everything_arrives_in_order_and_in_any_portions() {
             says(&mut random),
         );
         let mut turns = 0;
-        // Who has something on its way is told later that it was taken.
+        // Buffered bytes are reported as written by a later call.
         while (&server.heard, &client.heard) != (&client.says, &server.says)
             || (server.said, client.said) != (server.says.len(), client.says.len())
         {
@@ -169,7 +169,7 @@ fn a_wrong_file_leaves_the_rules_as_they_were() {
     let key = other.0.join("node.key").display().to_string();
     for (why, change, words) in [
         ("no file", ("tls-cert-file", "/nowhere"), "cannot read"),
-        ("another's key", ("tls-key-file", key.as_str()), "is not that of the certificate"),
+        ("another's key", ("tls-key-file", key.as_str()), "does not match the certificate"),
         ("no certificate in it", ("tls-ca-cert-file", key.as_str()), "holds no certificate"),
         ("nobody to trust", ("tls-ca-cert-file", ""), "must be specified"),
         ("no such version", ("tls-protocols", "SSLv3"), "unknown version"),

@@ -1,17 +1,17 @@
-//! What `CLUSTER NODES` says, read.
+//! Parser for `CLUSTER NODES`.
 
 /// One line of `CLUSTER NODES`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeLine {
     /// The node's id.
     pub id: String,
-    /// Where it serves: host and port.
+    /// Its client address: host and port.
     pub address: String,
     /// Its flags.
     pub flags: Vec<String>,
-    /// The id of the master that it follows.
+    /// The ID of its master.
     pub master: Option<String>,
-    /// The slots that it owns, as first and last.
+    /// Its slots, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
     /// The config epoch.
     pub epoch: u64,
@@ -32,13 +32,13 @@ impl NodeLine {
         self.flags.iter().any(|known| known == flag)
     }
 
-    /// Those that follow it.
+    /// Returns its replicas.
     pub fn replicas<'l>(&self, lines: &'l [NodeLine]) -> impl Iterator<Item = &'l NodeLine> {
         lines.iter().filter(|line| line.master.as_ref() == Some(&self.id))
     }
 }
 
-/// Reads the whole reply; lines in another form are passed over.
+/// Parses the whole reply, skipping malformed lines.
 pub fn parse(text: &str) -> Vec<NodeLine> {
     text.lines().filter_map(parse_line).collect()
 }

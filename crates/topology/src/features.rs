@@ -22,7 +22,7 @@ impl Features {
     pub const OPEN_SLOTS: Features = Features(1 << 2);
     /// Mutual authentication of nodes and sentinels.
     pub const MEMBER_AUTH: Features = Features(1 << 3);
-    /// What this version supports.
+    /// All features supported by this version.
     pub const ALL: Features = Features(0b1111);
 
     const NAMES: [(Features, &str); 4] = [
@@ -49,7 +49,7 @@ impl Features {
         Features(self.0 | other.0)
     }
 
-    /// The names of those that this version knows.
+    /// Returns the names of the features known to this version.
     pub fn names(self) -> Vec<&'static str> {
         let known = Features::NAMES.iter().filter(|(feature, _)| self.includes(*feature));
         known.map(|(_, name)| *name).collect()

@@ -1,12 +1,11 @@
-//! Who owns which slot, and how clients are told.
+//! Slot ownership, and how it is reported to clients.
 //!
-//! Holds the [`Topology`] (nodes, shards, slots, epochs) as data, the compact [`SlotMap`] that a
-//! data node asks for every key, and the replies of `CLUSTER SLOTS|SHARDS|NODES|INFO|…` for a given
-//! point of view. Does not decide ownership: log entries do, in `failover`, and their verdicts
-//! arrive here as a newer topology. Says nothing about leases: "the map says this slot is mine" is
-//! not yet "I may serve it".
+//! Contains the [`Topology`] (nodes, shards, slots, epochs), the compact [`SlotMap`] that a data
+//! node consults for every key, and the replies of `CLUSTER SLOTS|SHARDS|NODES|INFO|…` as seen from
+//! a given node. Ownership is decided by log entries in `failover`; the result arrives here as a
+//! newer topology. Leases are out of scope: owning a slot in the map is not sufficient to serve it.
 //!
-//! **Invariant:** a map is replaced by one of a newer version or not at all.
+//! **Invariant:** a map is only ever replaced by a newer version.
 
 pub mod cluster_nodes;
 mod features;

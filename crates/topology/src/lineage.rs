@@ -1,7 +1,8 @@
-//! Whether a topology can have followed another one.
+//! Checks whether one topology can be a successor of another.
 //!
-//! Versions do not tell: a sentinel group that was restored from old folders, or formed anew, uses the same numbers
-//! for other content. Counters that only rise do.
+//! Comparing versions is not enough: a sentinel group that was restored from old directories, or
+//! re-created, reuses version numbers for different content. Monotonic counters are compared
+//! instead.
 
 use crate::topology::{CommonKind, Shard, TAKEOVERS_MAX, Takeover, Topology};
 
@@ -9,8 +10,8 @@ use crate::topology::{CommonKind, Shard, TAKEOVERS_MAX, Takeover, Topology};
 pub const GENERATION_STEP: u64 = 1_000_000_000;
 
 impl Shard {
-    /// Whether this can be a later state of `known`. A restored leader reaches the same epoch by confirming the master
-    /// that it remembers, so the last change of master has to be there, too.
+    /// Whether this can be a later state of `known`. A restored leader can reach the same epoch by
+    /// confirming a stale master, so the last master change must also be present.
     fn follows(&self, known: &Shard) -> bool {
         let has_takeover = known.last_takeover().is_none_or(|last| {
             let is_same = |own: &Takeover| (own.epoch, own.to) == (last.epoch, last.to);
@@ -25,7 +26,7 @@ impl Shard {
 }
 
 impl Topology {
-    /// How often the sentinel group was rebuilt.
+    /// The number of times the sentinel group was rebuilt.
     pub fn generation(&self) -> u64 {
         self.version / GENERATION_STEP
     }

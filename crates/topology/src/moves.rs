@@ -1,4 +1,4 @@
-//! Slot moves as the topology knows them: which ones run, and by which one a slot came.
+//! Slot moves in the topology: the running moves, and the move that brought each slot to its owner.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use slotward_types::{Epoch, Slot};
 use crate::ranges::SlotRanges;
 use crate::topology::ShardId;
 
-/// Names a move of slots. Never used twice, so that nothing meant for one move can settle another.
+/// Identifies a slot move. Never reused, so a message for one move cannot commit or cancel another.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -21,54 +21,55 @@ impl fmt::Display for MoveId {
     }
 }
 
-/// A move that was begun and on which the log has not spoken yet. Both shards are in the epochs it
-/// was begun in: the entry that changes either one cancels it.
+/// A move that is neither committed nor cancelled yet. Both shards are still in their starting
+/// epochs: an entry that changes either epoch cancels the move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// What moves.
+    /// The slots being moved.
     pub slots: SlotRanges,
-    /// Who owns the slots until the commit…
+    /// The shard that owns the slots until the commit.
     pub source: ShardId,
-    /// …and its epoch.
+    /// The source's epoch.
     pub source_epoch: Epoch,
-    /// Who owns them from then on…
+    /// The shard that owns the slots after the commit.
     pub target: ShardId,
-    /// …and its epoch.
+    /// The target's epoch.
     pub target_epoch: Epoch,
 }
 
-/// Slots that came to their owner by a committed move and have not left since.
+/// Slots that a shard received in a committed move and still owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
-    /// Their owner.
+    /// The owning shard.
     pub shard: ShardId,
     /// The slots.
     pub slots: SlotRanges,
 }
 
-/// A shard's part in a move key by key (`CLUSTER SETSLOT`).
+/// A shard's role in a key-by-key migration (`CLUSTER SETSLOT`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpenSlot {
-    /// The slot's keys leave for this shard.
+    /// The slot's keys are migrating to this shard.
     Migrating(ShardId),
-    /// They come from this shard.
+    /// The slot's keys are being imported from this shard.
     Importing(ShardId),
 }
 
-/// How many moves may run at once.
+/// Maximum number of concurrent moves.
 pub const MOVES_MAX: usize = 256;
 
 /// The moves of a topology.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Moves {
-    /// How many there have ever been: the next one's id.
+    /// Total number of moves started, and therefore the next move's id.
     pub ever: u64,
-    /// Those that run; at most [`MOVES_MAX`], no two of one slot.
+    /// Moves in progress: at most [`MOVES_MAX`], and at most one per slot.
     pub running: BTreeMap<MoveId, Move>,
-    /// The verdict on staged copies, for whoever was not there when it was given: what a copy was
-    /// staged for has arrived, or was cancelled. Holds every slot at most once.
+    /// Committed moves. Lets a node that missed the outcome determine whether the move behind a
+    /// staged copy was committed or cancelled. Contains each slot at most once.
     pub arrived: BTreeMap<MoveId, Arrival>,
-    /// Slots that move key by key, by shard and slot number. Stored apart, like `Topology::unmanaged`.
+    /// Slots migrating key by key, by shard and slot number. Stored separately, like
+    /// `Topology::unmanaged`.
     #[serde(skip)]
     pub open: BTreeMap<(ShardId, u16), OpenSlot>,
 }
@@ -79,12 +80,12 @@ impl Moves {
         let of_shard = self.open.range((shard, 0)..=(shard, u16::MAX));
         of_shard.filter_map(|((_, slot), open)| Some((Slot::new(u64::from(*slot)).ok()?, *open)))
     }
-    /// The running move of any of these slots.
+    /// Returns a running move that includes any of `slots`.
     pub fn of_slots(&self, slots: &SlotRanges) -> Option<MoveId> {
         self.running.iter().find(|(_, begun)| begun.slots.intersects(slots)).map(|(&id, _)| id)
     }
 
-    /// Which slots this move brought to this shard and are still there.
+    /// Returns the slots that `shard` received in this move and still owns.
     pub fn arrived_at(&self, id: MoveId, shard: ShardId) -> Option<&SlotRanges> {
         self.arrived.get(&id).filter(|arrival| arrival.shard == shard).map(|arrival| &arrival.slots)
     }

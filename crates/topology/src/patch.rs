@@ -1,4 +1,4 @@
-//! What makes a topology of an older one: it travels to every node with every change, and most changes are small.
+//! Topology deltas. Every change is sent to every node, and most changes are small.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +6,21 @@ use slotward_types::NodeId;
 
 use crate::topology::{Common, CommonKind, ShardId, Topology};
 
-/// The difference of two topologies.
+/// The difference between two topologies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopologyPatch {
-    /// The version that it changes.
+    /// The version that the patch applies to.
     pub base: u64,
-    /// The newer topology, without the nodes and shards that are as they were, and without what all nodes have
-    /// alike where its version is the old one.
+    /// The newer topology, omitting unchanged nodes, shards and cluster-wide payloads.
     pub changed: Topology,
-    /// Nodes that are gone.
+    /// Removed nodes.
     pub gone_nodes: Vec<NodeId>,
-    /// Shards that are gone.
+    /// Removed shards.
     pub gone_shards: Vec<ShardId>,
 }
 
 impl Topology {
-    /// What makes this topology of an older one.
+    /// Returns the patch that turns `base` into this topology.
     pub fn since(&self, base: &Topology) -> TopologyPatch {
         let mut changed = Topology {
             version: self.version,
@@ -49,7 +48,7 @@ impl Topology {
 }
 
 impl TopologyPatch {
-    /// The newer topology; none if `base` is not what it changes.
+    /// Returns the patched topology, or `None` if `base` has the wrong version.
     pub fn apply(self, base: &Topology) -> Option<Topology> {
         if base.version != self.base {
             return None;
@@ -67,7 +66,7 @@ impl TopologyPatch {
     }
 }
 
-/// What is new, or not as it was.
+/// Returns the added and modified entries.
 fn changed<K: Ord + Copy, V: PartialEq + Clone>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
@@ -80,7 +79,7 @@ fn gone<K: Ord + Copy, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<K> 
     old.keys().filter(|key| !new.contains_key(key)).copied().collect()
 }
 
-/// Adds what is as it was.
+/// Copies the unchanged entries from `old`.
 fn complete<K: Ord + Copy, V: Clone>(new: &mut BTreeMap<K, V>, old: &BTreeMap<K, V>, gone: &[K]) {
     for (key, value) in old.iter().filter(|(key, _)| !gone.contains(key)) {
         new.entry(*key).or_insert_with(|| value.clone());

@@ -1,19 +1,19 @@
-//! Sets of slots as ranges, in the one form that two equal sets share.
+//! Slot sets, stored as ranges in canonical form.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use slotward_types::{InvalidSlot, Slot};
 
-/// A set of slots: inclusive ranges, ascending, never touching.
+/// A set of slots: inclusive ranges, ascending, neither overlapping nor adjacent.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(u16, u16)>", into = "Vec<(u16, u16)>")]
 pub struct SlotRanges(Vec<(u16, u16)>);
 
-/// A range that is not one: its end lies before its start, or it leaves `0..16384`.
+/// An invalid range: reversed, or outside `0..16384`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRange {
-    /// The end lies before the start.
+    /// The end is less than the start.
     #[error("start slot number {0} is greater than end slot number {1}")]
     Reversed(u16, u16),
     /// A bound is not a slot.
@@ -32,18 +32,18 @@ impl SlotRanges {
         SlotRanges(vec![(0, Slot::COUNT - 1)])
     }
 
-    /// Adds the slots from `start` to `end`, both included.
+    /// Adds the slots from `start` to `end`, inclusive.
     ///
     /// # Errors
-    /// When that is no range of slots.
+    /// If the range is reversed or out of bounds.
     pub fn insert_range(&mut self, start: u16, end: u16) -> Result<(), InvalidRange> {
         Slot::new(u64::from(start))?;
         Slot::new(u64::from(end))?;
         if end < start {
             return Err(InvalidRange::Reversed(start, end));
         }
-        // Everything that overlaps or touches the new range melts into it. What comes in order is cheap: a set
-        // may have thousands of ranges, and travels often.
+        // Merge all overlapping and adjacent ranges into the new one. In-order insertion must be
+        // cheap: a set may have thousands of ranges and is deserialized often.
         let first = self.0.partition_point(|&(_, to)| u32::from(to) + 1 < u32::from(start));
         let behind = self.0.partition_point(|&(from, _)| u32::from(from) <= u32::from(end) + 1);
         let melted = match self.0.get(first..behind) {
@@ -56,7 +56,7 @@ impl SlotRanges {
 
     /// Adds one slot.
     pub fn insert(&mut self, slot: Slot) {
-        self.insert_range(slot.get(), slot.get()).expect("a slot is a range of itself");
+        self.insert_range(slot.get(), slot.get()).expect("a single slot is a valid range");
     }
 
     /// Adds all slots of `other`.
@@ -71,7 +71,7 @@ impl SlotRanges {
         }
     }
 
-    /// Takes away all slots of `other`.
+    /// Removes all slots of `other`.
     pub fn remove(&mut self, other: &SlotRanges) {
         let mut going = other.0.iter().copied().peekable();
         for (mut from, to) in std::mem::take(&mut self.0) {
@@ -124,7 +124,7 @@ impl SlotRanges {
         })
     }
 
-    /// The slots that both sets hold.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub fn common(&self, other: &SlotRanges) -> SlotRanges {
         let mut outside = self.clone();
@@ -147,7 +147,7 @@ impl SlotRanges {
             .map(|number| Slot::new(u64::from(number)).expect("only slots are inserted"))
     }
 
-    /// How many slots the set holds.
+    /// The number of slots in the set.
     pub fn count(&self) -> usize {
         self.0.iter().map(|&(from, to)| usize::from(to - from) + 1).sum()
     }
@@ -184,7 +184,7 @@ impl FromIterator<Slot> for SlotRanges {
     }
 }
 
-/// As `CLUSTER NODES` writes them: `0-5460 5462`.
+/// The `CLUSTER NODES` format: `0-5460 5462`.
 impl fmt::Display for SlotRanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, &(from, to)) in self.0.iter().enumerate() {
@@ -199,7 +199,7 @@ impl fmt::Display for SlotRanges {
     }
 }
 
-/// Ascending numbers as ranges.
+/// Collapses ascending numbers into ranges.
 pub fn to_ranges(numbers: impl Iterator<Item = u16>) -> Vec<(u16, u16)> {
     let mut found = Vec::<(u16, u16)>::new();
     for number in numbers {

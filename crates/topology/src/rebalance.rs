@@ -26,23 +26,23 @@ pub enum NoTarget {
     NoneAllowed,
 }
 
-/// A master when slots are shared out anew.
+/// A master during rebalancing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Owner {
-    /// Where it is.
+    /// The master's address.
     pub address: String,
-    /// Its share beside the others'; who has none gives everything away.
+    /// Relative weight. Zero drains all its slots.
     pub weight: f64,
     /// Its slots, ascending.
     pub slots: Vec<u16>,
     /// Whether it may lose slots.
     pub gives: bool,
-    /// Whether it may get some.
+    /// Whether it may receive slots.
     pub takes: bool,
 }
 
 impl Owner {
-    /// A master that may give and take, with a share like the others'.
+    /// A master with weight 1 that may both lose and receive slots.
     pub fn new(line: &NodeLine) -> Owner {
         Owner {
             address: line.address.clone(),
@@ -53,18 +53,18 @@ impl Owner {
         }
     }
 
-    /// What its slots weigh together.
+    /// The total load of its slots.
     pub fn load(&self, loads: &[f64]) -> f64 {
-        // The `sum` of nothing is -0, which people would read.
+        // An empty `sum` is -0, which would show up in the output.
         self.slots.iter().fold(0.0, |sum, slot| sum + loads[usize::from(*slot)])
     }
 }
 
-/// Gives each owner the slots that bring it as near to its share as slots allow; `loads` is what each slot
-/// weighs. Does nothing if all are off by at most this part of their shares.
+/// Plans moves that bring each owner as close to its share as slot granularity allows; `loads` is
+/// the load per slot. Does nothing if every owner is within `tolerance`, a fraction of its share.
 ///
 /// # Errors
-/// When an owner has to give everything away and nobody may take it.
+/// When an owner has to give everything away and no master can take it.
 pub fn balance(
     owners: &mut [Owner],
     loads: &[f64],
@@ -89,12 +89,12 @@ pub fn balance(
 }
 
 struct Balancing<'a> {
-    /// Without what they have been given.
+    /// The owners, excluding the slots they have received.
     owners: &'a mut [Owner],
     loads: &'a [f64],
-    /// What each has beyond its share.
+    /// Each owner's load in excess of its share.
     surplus: Vec<f64>,
-    /// By who gave and who took.
+    /// Moved slots by (source, target).
     moved: BTreeMap<(usize, usize), Vec<u16>>,
 }
 
@@ -102,26 +102,26 @@ impl Balancing<'_> {
     fn run(&mut self) -> Result<(), NoTarget> {
         for giver in self.givers() {
             let gives_all = self.owners[giver].weight == 0.0;
-            // One taker after the other, so that ranges stay whole.
+            // Fill one target at a time to keep ranges contiguous.
             for taker in self.takers() {
                 let room = -self.surplus[taker];
                 let wanted = if gives_all { room } else { room.min(self.surplus[giver]) };
                 self.give(giver, taker, wanted);
             }
-            // What is too heavy for everybody's room still has to go.
+            // Slots too heavy for any target's spare capacity must still move.
             while gives_all && let Some(slot) = self.owners[giver].slots.pop() {
                 let taker = *self.takers().first().ok_or(NoTarget::NoneAllowed)?;
                 self.hand_over(giver, taker, slot);
             }
         }
-        // What is left helps one side as much as it hurts the other, unless they are far apart.
+        // Further moves help one side as much as they hurt the other, unless the two are far apart.
         while let (Some(&giver), Some(&taker)) = (self.givers().first(), self.takers().first())
             && self.give(giver, taker, (self.surplus[giver] - self.surplus[taker]) / 2.0)
         {}
         Ok(())
     }
 
-    /// Who can give, the richest first.
+    /// Eligible sources, largest surplus first.
     fn givers(&self) -> Vec<usize> {
         let may =
             |index: &usize| self.owners[*index].gives && !self.owners[*index].slots.is_empty();
@@ -130,7 +130,7 @@ impl Balancing<'_> {
         givers
     }
 
-    /// Who may take, the neediest first.
+    /// Eligible targets, largest deficit first.
     fn takers(&self) -> Vec<usize> {
         let may = |index: &usize| self.owners[*index].takes && self.owners[*index].weight > 0.0;
         let mut takers: Vec<usize> = (0..self.owners.len()).filter(may).collect();
@@ -138,7 +138,8 @@ impl Balancing<'_> {
         takers
     }
 
-    /// Gives slots to somebody who wants so much, each of which brings both nearer to that.
+    /// Moves slots with a total load of about `wanted`, each of which reduces the remaining
+    /// difference. Returns whether any moved.
     fn give(&mut self, giver: usize, taker: usize, mut wanted: f64) -> bool {
         if giver == taker {
             return false;
@@ -147,7 +148,7 @@ impl Balancing<'_> {
         let load = |slot: &u16| loads[usize::from(*slot)];
         let mut slots = std::mem::take(&mut self.owners[giver].slots);
         let mut given = Vec::new();
-        // First what alone makes up for most of it,
+        // First take single slots that cover most of the amount.
         let most = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
         let off = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
         while let Some(at) = (0..slots.len())
@@ -158,7 +159,7 @@ impl Balancing<'_> {
             wanted -= load(&slots[at]);
             given.push(slots.remove(at));
         }
-        // then the last ones. Slots that weigh nothing go along where they keep a range whole.
+        // Then take slots from the end. Zero-load slots move too if that keeps a range contiguous.
         let (mut kept, mut weightless) = (Vec::new(), 0);
         while wanted > 0.0
             && let Some(slot) = slots.pop()

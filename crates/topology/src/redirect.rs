@@ -1,4 +1,4 @@
-//! Where a command goes, and the error that says so.
+//! Command routing and redirection errors.
 
 use std::fmt;
 
@@ -7,32 +7,31 @@ use slotward_types::Slot;
 use crate::topology::Node;
 use crate::viewpoint::Viewpoint;
 
-/// The error for a command whose keys lie in several slots.
+/// The error for a command whose keys hash to different slots.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// What the map says about a slot.
+/// The routing decision for a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// Here, if the node's lease says so too.
+    /// Serve locally, provided that the node holds a valid lease.
     Serve,
-    /// The client must ask another node.
+    /// Redirect the client to another node.
     Moved {
         /// The slot.
         slot: Slot,
         /// Its master.
         to: &'a Node,
     },
-    /// Nobody serves it.
+    /// No node serves the slot.
     Down(ClusterDown),
 }
 
-/// Why nobody serves a slot.
+/// The reason a slot is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterDown {
     /// The slot has no owner.
     Unassigned,
-    /// Some slot has no owner, and the configuration wants all of them covered; or this master has
-    /// lost its lease.
+    /// Full coverage is required but a slot is unassigned, or this master has lost its lease.
     State,
 }
 
@@ -46,7 +45,7 @@ impl fmt::Display for ClusterDown {
 }
 
 impl Route<'_> {
-    /// The error for a client who stands there; none where it is served.
+    /// Returns the error for this client, or `None` if the slot is served locally.
     pub fn refusal(&self, client: &Viewpoint) -> Option<String> {
         match self {
             Route::Serve => None,
@@ -55,7 +54,7 @@ impl Route<'_> {
         }
     }
 
-    /// The error that sends a client along for one command only (`ASK`), in place of `MOVED`.
+    /// Returns an `ASK` redirection. Unlike `MOVED`, it applies to one command only.
     pub fn ask(slot: Slot, to: &Node, client: &Viewpoint) -> String {
         redirect("ASK", slot, to, client)
     }

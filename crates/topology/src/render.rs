@@ -1,4 +1,4 @@
-//! `CLUSTER SLOTS|SHARDS|NODES|INFO|REPLICAS|LINKS`, in the shapes of Redis 7.2.
+//! Replies to `CLUSTER SLOTS|SHARDS|NODES|INFO|REPLICAS|LINKS`, in the Redis 7.2 format.
 
 use std::fmt::Write;
 
@@ -8,18 +8,18 @@ use slotward_types::{Epoch, NodeId, UnixMillis};
 use crate::topology::{Health, Liveness, Node, Shard, Topology};
 use crate::viewpoint::{EndpointType, Viewpoint};
 
-/// A topology seen from one place: what all renderings need.
+/// One node's view of the topology: the input to all rendering functions.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'a> {
     /// The topology.
     pub topology: &'a Topology,
-    /// Who looks; `None` for a sentinel.
+    /// The local node; `None` for a sentinel.
     pub viewer: Option<NodeId>,
-    /// What is seen of the nodes.
+    /// The observed health of the nodes.
     pub health: &'a Health,
-    /// Now, for the times of the last pong.
+    /// The current time, used for last-pong timestamps.
     pub now: UnixMillis,
-    /// Where the client stands who is shown this.
+    /// Determines which addresses the client is shown.
     pub client: &'a Viewpoint,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// `CLUSTER SLOTS`: per range of slots its master, then the replicas that answer.
+/// `CLUSTER SLOTS`: for each slot range, the master followed by the replicas that have not failed.
 pub fn slots(seen: &Seen<'_>, reply: &mut Reply) {
     let mut ranges: Vec<((u16, u16), &Shard)> = seen
         .shards()
@@ -68,7 +68,7 @@ pub fn slots(seen: &Seen<'_>, reply: &mut Reply) {
     }
 }
 
-/// A node with what is known of it beside what clients are sent to.
+/// Writes a node's preferred endpoint, with its other addresses as metadata.
 fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
     let (sent_to, hostname) = (client.endpoint_type, &node.for_clients.hostname);
     reply.array(4);
@@ -90,7 +90,7 @@ fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
     }
 }
 
-/// `CLUSTER SHARDS`; a node without a shard stands as one of its own.
+/// `CLUSTER SHARDS`. An unassigned node is listed as its own shard.
 pub fn shards(seen: &Seen<'_>, reply: &mut Reply) {
     let shards = seen.shards();
     let alone: Vec<&Node> =
@@ -180,7 +180,7 @@ fn node_line(seen: &Seen<'_>, node: &Node, line: &mut String) {
         Liveness::Failed => ",fail",
     });
     let epoch = shard.map_or(node.config_epoch, |shard| seen.topology.config_epoch(shard));
-    // Whoever asks twice is to be told the same.
+    // Round to seconds so that consecutive calls return the same output.
     let pong = if myself { 0 } else { seen.now.0 / 1000 * 1000 };
     let link = if myself || liveness == Liveness::Online { "connected" } else { "disconnected" };
     let write = |line: &mut String| -> std::fmt::Result {
@@ -208,7 +208,7 @@ fn node_line(seen: &Seen<'_>, node: &Node, line: &mut String) {
 /// `CLUSTER REPLICAS <node>`: the lines of the replicas of a master.
 ///
 /// # Errors
-/// The error reply's text: the node is unknown or no master.
+/// Returns the error reply if the node is unknown or not a master.
 pub fn replicas(seen: &Seen<'_>, node: &[u8], reply: &mut Reply) -> Result<(), String> {
     let unknown = || format!("ERR Unknown node {}", String::from_utf8_lossy(node));
     let id: NodeId =
@@ -233,15 +233,14 @@ pub fn replicas(seen: &Seen<'_>, node: &[u8], reply: &mut Reply) -> Result<(), S
     Ok(())
 }
 
-/// What a node has to do with others for the cluster's sake: messages that are published. Numbers of messages, and
-/// their bytes.
+/// Cluster bus statistics for published messages, as (messages, bytes).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BusTraffic {
-    /// To other nodes.
+    /// Sent to other nodes.
     pub sent: (u64, u64),
-    /// From other nodes.
+    /// Received from other nodes.
     pub received: (u64, u64),
-    /// Messages for other nodes that did not fit into what may wait.
+    /// Outgoing messages dropped because the send buffer was full.
     pub limit_exceeded: u64,
 }
 
@@ -250,11 +249,11 @@ pub struct BusTraffic {
 pub struct BusLink {
     /// The other node.
     pub node: NodeId,
-    /// When it was made.
+    /// The time the connection was established.
     pub since: UnixMillis,
-    /// Memory for what waits.
+    /// Allocated size of the send buffer.
     pub buffer_bytes: u64,
-    /// What waits.
+    /// Bytes queued in the send buffer.
     pub waiting_bytes: u64,
 }
 
@@ -299,7 +298,7 @@ pub fn info(seen: &Seen<'_>, full_coverage: bool, traffic: &BusTraffic) -> Strin
         ("cluster_size", size as u64),
         ("cluster_current_epoch", epochs.max().unwrap_or_default().0),
         ("cluster_my_epoch", my_epoch.0),
-        // Nodes tell each other nothing else: the sentinels know who owns what.
+        // The bus carries no gossip: the sentinels track slot ownership.
         ("cluster_stats_messages_publish_sent", traffic.sent.0),
         ("cluster_stats_messages_sent", traffic.sent.0),
         ("cluster_stats_messages_publish_received", traffic.received.0),
@@ -317,7 +316,7 @@ pub fn info(seen: &Seen<'_>, full_coverage: bool, traffic: &BusTraffic) -> Strin
     text
 }
 
-/// `CLUSTER LINKS`: the connections that this node has made to others.
+/// `CLUSTER LINKS`: this node's outbound bus connections.
 pub fn links(links: &[BusLink], reply: &mut Reply) {
     reply.array(links.len());
     for link in links {
@@ -585,7 +584,7 @@ mod tests {
             let seen = Seen { client, ..seen(&topology, &health, Some(1)) };
             let line = nodes(&seen).lines().next().unwrap().split(' ').nth(1).unwrap().to_owned();
             let slots = reply(Protocol::Resp2, |r| slots(&seen, r));
-            // Behind the ends of the first range.
+            // Skip the start and end of the first range.
             let slots =
                 slots.replace(&id(1).to_string(), "n1").split(" *4 ").nth(2).unwrap().to_owned();
             let shards = reply(Protocol::Resp2, |r| shards(&seen, r));

@@ -1,4 +1,4 @@
-//! The topology as the hot path asks it: one array look-up per key.
+//! Slot routing table for the hot path: one array lookup per key.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use crate::topology::{Shard, Topology};
 /// No shard: the slot is unassigned, or this node is in no shard.
 const NOBODY: u16 = u16::MAX;
 
-/// Who owns each slot, as one node sees it. Immutable: a newer topology makes a newer map.
+/// One node's view of slot ownership. Immutable: each new topology produces a new map.
 #[derive(Debug, Clone)]
 pub struct SlotMap {
     topology: Arc<Topology>,
     me: Option<NodeId>,
-    /// Per slot an index into `masters`.
+    /// For each slot, an index into `masters`.
     owners: Box<[u16]>,
-    /// All of them are nodes of the topology.
+    /// Each shard's master. All are present in the topology.
     masters: Vec<NodeId>,
     /// The shard that this node is master of.
     mastered: u16,
-    /// The shard that the topology gives this node, but that it may not serve yet.
+    /// The shard that this node is master of in the topology but may not serve yet.
     awaited: u16,
     /// The shard that this node is a replica of.
     followed: u16,
@@ -74,23 +74,23 @@ impl SlotMap {
         }
     }
 
-    /// The same map for a node that has not yet become the master that the topology calls it: it
-    /// serves none of its slots, and sends nobody to itself.
+    /// Marks this node's promotion as incomplete: it neither serves its slots nor redirects clients
+    /// to itself.
     #[must_use]
     pub fn not_yet_master(mut self) -> Self {
         self.awaited = std::mem::replace(&mut self.mastered, NOBODY);
         self
     }
 
-    /// The same map where nobody is left of a shard that owns slots.
+    /// Marks coverage as incomplete because all members of a slot-owning shard have failed.
     #[must_use]
     pub fn with_a_lost_shard(mut self) -> Self {
         self.covered = false;
         self
     }
 
-    /// Where a command on this slot goes. `replica_reads` is set for a read-only command of a client
-    /// that said `READONLY`; `full_coverage` is `cluster-require-full-coverage`.
+    /// Routes a command on this slot. `replica_reads` is set for a read-only command from a
+    /// `READONLY` client; `full_coverage` is `cluster-require-full-coverage`.
     #[inline]
     pub fn route(&self, slot: Slot, replica_reads: bool, full_coverage: bool) -> Route<'_> {
         let owner = self.owners[slot.index()];
@@ -109,7 +109,7 @@ impl SlotMap {
         Route::Moved { slot, to: &self.topology.nodes[&self.masters[usize::from(owner)]] }
     }
 
-    /// Whether the map gives this slot to a shard of which this node is the master.
+    /// Whether this node is the master of the shard that owns the slot.
     #[inline]
     pub fn is_mine(&self, slot: Slot) -> bool {
         self.mastered != NOBODY && self.owners[slot.index()] == self.mastered
@@ -120,22 +120,22 @@ impl SlotMap {
         self.covered
     }
 
-    /// Which topology this is the map of.
+    /// The version of the underlying topology.
     pub fn version(&self) -> u64 {
         self.topology.version
     }
 
-    /// The topology itself.
+    /// The underlying topology.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
 
-    /// Whose view this is.
+    /// The local node's id.
     pub fn me(&self) -> Option<NodeId> {
         self.me
     }
 
-    /// The map of `topology` if that is newer than this one's.
+    /// Returns a map for `topology` if it is newer than the current one.
     #[must_use]
     pub fn newer(&self, topology: &Arc<Topology>) -> Option<SlotMap> {
         (topology.version > self.version()).then(|| SlotMap::new(Arc::clone(topology), self.me))

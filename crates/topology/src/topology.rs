@@ -1,7 +1,7 @@
-//! The topology: which nodes there are, which shards they form, who owns which slot.
+//! The topology: nodes, shards and slot ownership.
 //!
-//! Plain data with questions, changed only by applying log entries (`failover::apply`). What is
-//! seen of the nodes from moment to moment (offsets, who answers) is not part of it: [`Health`].
+//! Plain data with query methods, changed only by applying log entries (`failover::apply`).
+//! Transient observations (offsets, reachability) are kept separately, in [`Health`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,17 +16,17 @@ use crate::ranges::SlotRanges;
 use crate::unmanaged::Unmanaged;
 use crate::viewpoint::{ForClients, Viewpoint};
 
-/// One run of a node: what the in-sync set and the mastership name. A restarted node is another
-/// member, whatever it still holds.
+/// One incarnation of a node, used to identify masters and in-sync set members. A restarted node is
+/// a different member, even if it kept its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Which run of it.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
-/// Names a shard for life. Never used twice.
+/// A shard's permanent id. Never reused.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -45,12 +45,12 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// What a node was started as.
+/// The mode that a node was started in.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeKind {
     /// `cluster-enabled yes`: owns slots, joins by `CLUSTER MEET`.
     Cluster,
-    /// `cluster-enabled no`: a member of the one-shard group of this name, by registering.
+    /// `cluster-enabled no`: joins the named single-shard group by registering.
     Plain {
         /// The group, which is also the name of its shard (`mymaster`).
         group: String,
@@ -60,41 +60,40 @@ pub enum NodeKind {
 /// A `slotward server` that has registered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its name for life.
+    /// The node's permanent id.
     pub id: NodeId,
-    /// Its present run.
+    /// The current incarnation.
     pub incarnation: Incarnation,
-    /// Where clients reach it: the announced host…
+    /// The announced host.
     pub host: String,
-    /// …and port; that of TLS if there is no other.
+    /// The announced client port; the TLS port if there is no plaintext port.
     pub port: u16,
-    /// The port on which it speaks TLS; 0 if there is none.
+    /// The TLS port, or 0 if there is none.
     pub tls_port: u16,
     /// The port shown after `@`; nothing needs to listen there.
     pub cport: u16,
-    /// What it was started as.
+    /// The mode that the node was started in.
     pub kind: NodeKind,
-    /// Whether it has been introduced to the cluster (`CLUSTER MEET`). Until then it shows itself
-    /// alone.
+    /// Whether the node has joined the cluster (`CLUSTER MEET`). Until then it lists only itself.
     pub met: bool,
-    /// Failure domain, a free word; empty if not told.
+    /// Free-form failure domain; empty if not configured.
     pub zone: String,
     /// As Redis's `replica-priority`: a lower one is preferred, 0 is never promoted.
     pub priority: u32,
-    /// What clients are told beside the host and the ports, or in their place.
+    /// Client-facing addresses that supplement or override the host and ports.
     pub for_clients: ForClients,
-    /// What `CLUSTER SET-CONFIG-EPOCH` said while the node had no shard, or what was above all others when it last
-    /// took a master's place. Decides nothing: see [`Topology::config_epoch`].
+    /// Set by `CLUSTER SET-CONFIG-EPOCH` while the node had no shard, or raised above all other
+    /// epochs at its last promotion. For display only: see [`Topology::config_epoch`].
     pub config_epoch: Epoch,
 }
 
 impl Node {
-    /// The node in its present run.
+    /// The node in its current incarnation.
     pub fn member(&self) -> Member {
         Member { node: self.id, incarnation: self.incarnation }
     }
 
-    /// The port for who speaks TLS, or does not.
+    /// Returns the port for a TLS or plaintext connection.
     pub fn port_for(&self, tls: bool) -> u16 {
         if tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
@@ -108,39 +107,37 @@ impl Node {
 /// Whether a shard may hold data yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// No master of it has ever accepted a write: any member may become master.
+    /// The shard has never accepted a write: any member may become master.
     New,
     /// It has served: only members of the in-sync set may become master.
     Served,
 }
 
-/// Which runs of which nodes may become master; always includes the master itself.
+/// The node incarnations eligible for promotion. Always includes the master.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InSyncSet {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
     /// The members.
     pub members: BTreeSet<Member>,
 }
 
-/// Where the history of a shard's new master leaves that of the one before: what the old master
-/// executed from `taken` to `end` is not part of the shard's data any more. Replication does not
-/// wait, so this can happen in every failover without the old master's consent; it is written down
-/// instead of being passed over.
+/// The point where a new master's history diverges from the old master's: writes from `taken` to
+/// `end` are lost. Replication is asynchronous, so this can happen in any failover without the old
+/// master's consent. It is recorded so that the loss is never silent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
     /// The offset up to which both histories are the same.
     pub taken: ReplOffset,
-    /// Where the old master's history ended, never before `taken`.
+    /// The end offset of the old master's history; at least `taken`.
     pub end: ReplOffset,
-    /// Whether the old master itself said so once it executed nothing more. If not, it got at
-    /// least as far as `end`: the last that was heard of it.
+    /// Whether the old master reported `end` after it stopped executing. Otherwise `end` is its
+    /// last known offset, a lower bound.
     pub exact: bool,
 }
 
 impl Cut {
-    /// How many bytes of the old master's log were not taken over; if the cut is not exact, at
-    /// least as many.
+    /// The number of bytes lost from the old master's log; a lower bound if the cut is not exact.
     pub fn lost_bytes(&self) -> u64 {
         self.end.0.saturating_sub(self.taken.0)
     }
@@ -149,42 +146,42 @@ impl Cut {
 /// A change of a shard's master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeover {
-    /// The epoch that it began.
+    /// The new epoch.
     pub epoch: Epoch,
-    /// Who was master.
+    /// The old master.
     pub from: Member,
-    /// Who became it.
+    /// The new master.
     pub to: Member,
-    /// What was left behind.
+    /// The point where their histories diverge.
     pub cut: Cut,
 }
 
-/// How many of its last takeovers a shard remembers.
+/// Maximum number of recent takeovers recorded per shard.
 pub const TAKEOVERS_MAX: usize = 8;
 
 /// A master and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
-    /// Its name for life.
+    /// The shard's permanent id.
     pub id: ShardId,
-    /// What operators call it: `shard-1`, `mymaster`.
+    /// The operator-facing name: `shard-1`, `mymaster`.
     pub name: String,
-    /// Raised whenever the master changes or is confirmed anew.
+    /// Incremented whenever the master changes or is reconfirmed.
     pub epoch: Epoch,
-    /// Who may accept writes in this epoch.
+    /// The member that may accept writes in this epoch.
     pub master: Member,
-    /// Whether the promotion of this epoch waived the promises made to the master of the epoch
-    /// before: that master was known to be gone, or had consented.
+    /// Whether this epoch's promotion waived the promises made to the previous master, because it
+    /// was known to be dead or had consented.
     pub waived: bool,
     /// The nodes of the shard, master included.
     pub members: BTreeSet<NodeId>,
-    /// Who may be promoted.
+    /// The members eligible for promotion.
     pub in_sync: InSyncSet,
     /// The slots it owns; none in a plain group.
     pub slots: SlotRanges,
     /// Whether it may hold data.
     pub phase: Phase,
-    /// Its last changes of master, the newest last; at most [`TAKEOVERS_MAX`].
+    /// Recent master changes, oldest first; at most [`TAKEOVERS_MAX`].
     pub takeovers: Vec<Takeover>,
 }
 
@@ -200,13 +197,13 @@ impl Shard {
         self.takeovers.last()
     }
 
-    /// Up to which offset a history, whose last entry is of `epoch` and which ends at `offset`, is
-    /// the same as that of the present master.
+    /// Returns the offset up to which a history ending at (`epoch`, `offset`) matches the current
+    /// master's.
     pub fn shared_with(&self, epoch: Epoch, offset: ReplOffset) -> ReplOffset {
         if epoch == Epoch(0) {
             return ReplOffset(0);
         }
-        // Whoever has not followed a takeover may hold what that takeover left behind.
+        // A node that missed a takeover may still hold the writes that it discarded.
         let later = self.takeovers.iter().filter(|takeover| takeover.epoch > epoch);
         later.map(|takeover| takeover.cut.taken).fold(offset, ReplOffset::min)
     }
@@ -217,20 +214,20 @@ impl Shard {
     }
 }
 
-/// How long things may take, and how sure we want to be. Part of the log, so that all agree.
+/// Failover timeouts and safety margins. Stored in the log so that all processes agree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
-    /// Between two heartbeats of a node.
+    /// The heartbeat interval.
     pub heartbeat: Millis,
-    /// How long an acknowledgement keeps a master serving, counted from when it sent.
+    /// The lease duration, measured from when the master sent the acknowledged message.
     pub lease: Millis,
-    /// By how much two clocks may differ in speed, in percent of a lease.
+    /// Maximum clock drift, as a percentage of the lease.
     pub drift_percent: u32,
-    /// Silence after which a sentinel holds a node down.
+    /// Time without a heartbeat after which a sentinel considers a node down.
     pub down_after: Millis,
-    /// How long a closed stream may take to come back before the fast path counts it as a death.
+    /// Time allowed for a closed stream to reconnect before fast failover treats the node as dead.
     pub reconnect_wait: Millis,
-    /// Whether leases are waited out even when the master's process is known to have ended.
+    /// Whether to wait for lease expiry even if the master's process is known to have exited.
     pub fencing_strict: bool,
 }
 
@@ -247,40 +244,40 @@ impl Default for Timing {
     }
 }
 
-/// Times that do not fit together.
+/// An inconsistent timing configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTiming {
     /// The heartbeat interval is zero.
     #[error("the heartbeat interval must be at least 1 ms")]
     NoHeartbeat,
     /// Fewer than four heartbeats in a lease.
-    #[error("lease must hold at least four heartbeats")]
+    #[error("lease must last at least four heartbeats")]
     LeaseTooShort,
-    /// A node would be held down while it may hold a lease.
-    #[error("down-after must be at least the lease and its drift margin")]
+    /// A node could be considered down while its lease is still valid.
+    #[error("down-after must be at least the lease plus its drift margin")]
     DownAfterTooShort,
-    /// A time beyond a day, or a margin beyond 100 %.
-    #[error("a time of more than a day or a drift margin of more than 100 percent")]
+    /// A duration exceeds one day, or the drift margin exceeds 100 %.
+    #[error("durations must not exceed one day, and the drift margin must not exceed 100 percent")]
     TooLong,
 }
 
 impl Timing {
-    /// How long whoever acknowledged must wait: the lease with its drift margin.
+    /// The time to wait after acknowledging a lease: its duration plus the drift margin.
     pub fn promise(&self) -> Millis {
         self.promise_for(self.lease)
     }
 
-    /// The same for a master that counts on `lease` (which it says in its messages, so that a
-    /// change of the setting cannot make the two sides differ).
+    /// Like `promise`, for a master that relies on `lease`. The master sends that value in its
+    /// messages so that both sides agree even while the setting changes.
     pub fn promise_for(&self, lease: Millis) -> Millis {
         let lease = lease.max(self.lease).0;
         Millis(lease + (lease * u64::from(self.drift_percent)).div_ceil(100))
     }
 
-    /// Checks that the times fit together.
+    /// Checks that the values are consistent.
     ///
     /// # Errors
-    /// Says which do not.
+    /// Returns the violated constraint.
     pub fn check(&self) -> Result<(), InvalidTiming> {
         const DAY: Millis = Millis(86_400_000);
         if self.heartbeat.0 == 0 {
@@ -303,14 +300,14 @@ impl Timing {
     }
 }
 
-/// What all nodes of a cluster have alike, beside the topology itself.
+/// A kind of cluster-wide state distributed with the topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommonKind {
-    /// The libraries of functions, as `FUNCTION DUMP` gives them.
+    /// Function libraries, in `FUNCTION DUMP` format.
     Functions,
-    /// The users, as a file of users holds them, passwords as hashes.
+    /// Users, in ACL file format with hashed passwords.
     Users,
-    /// Settings, as a configuration file holds them.
+    /// Settings, in configuration file format.
     Settings,
     /// Definitions of search indexes.
     Indexes,
@@ -335,25 +332,25 @@ impl fmt::Display for CommonKind {
             CommonKind::Functions => "functions",
             CommonKind::Users => "users",
             CommonKind::Settings => "settings",
-            CommonKind::Indexes => "definitions of indexes",
+            CommonKind::Indexes => "index definitions",
             CommonKind::AuthKeys => "authentication keys",
         })
     }
 }
 
-/// One of the things that all nodes have alike, as it was last changed.
+/// The latest version of one kind of cluster-wide state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Common {
-    /// Raised by every change; 0 as long as each node has its own.
+    /// Incremented on every change; 0 while each node still uses its local state.
     pub version: u64,
-    /// All of it. At most [`COMMON_BYTES_MAX`] long.
+    /// The complete state, at most [`COMMON_BYTES_MAX`] bytes.
     pub payload: Vec<u8>,
 }
 
-/// How long each of them may be: they travel with every topology.
+/// Maximum size of each cluster-wide payload. Payloads are sent with every full topology.
 pub const COMMON_BYTES_MAX: usize = 1 << 20;
 
-/// Who owns what, as of one entry of the sentinels' log.
+/// The cluster's configuration as of one entry of the sentinels' log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Topology {
     /// The index of the last entry that changed it.
@@ -362,38 +359,39 @@ pub struct Topology {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Every shard.
     pub shards: BTreeMap<ShardId, Shard>,
-    /// How many shards there have ever been: the next one's id.
+    /// Total number of shards created, and therefore the next shard's id.
     pub shards_ever: u64,
-    /// The times all keep.
+    /// Cluster-wide failover timing.
     pub timing: Timing,
-    /// Slots on their way from shard to shard.
+    /// Slot moves between shards.
     pub moves: Moves,
-    /// What scripts may call everywhere.
+    /// Cluster-wide function libraries.
     pub functions: Common,
-    /// Who may do what everywhere.
+    /// Cluster-wide ACL users.
     pub users: Common,
-    /// What is set everywhere, above each node's own settings.
+    /// Cluster-wide settings. They override each node's own.
     pub settings: Common,
-    /// Groups that the log does not manage. Whoever writes a topology down keeps them beside it: the rest has the
-    /// form of versions that did not know them.
+    /// Groups that the log does not manage. Serialized separately, so that the other fields keep
+    /// the format of older versions.
     #[serde(skip)]
     pub unmanaged: Unmanaged,
-    /// Which search indexes there are. Kept like `unmanaged`.
+    /// Search index definitions. Serialized separately, like `unmanaged`.
     #[serde(skip)]
     pub indexes: Common,
-    /// The keys with which members authenticate. Kept like `unmanaged`.
+    /// Member authentication keys. Serialized separately, like `unmanaged`.
     #[serde(skip)]
     pub auth_keys: Common,
-    /// The features that entries of the log have needed: a sentinel without them cannot join. Kept like `unmanaged`.
+    /// The features that log entries have required: a sentinel without them cannot join. Serialized
+    /// separately, like `unmanaged`.
     #[serde(skip)]
     pub features_used: Features,
-    /// Follows from the rest.
+    /// Lookup cache derived from `shards`.
     #[serde(skip)]
     pub places: Places,
 }
 
-/// In which shard to look first for a node: made by the first question, and only a hint, since the shards may have
-/// changed since. No part of what a topology is.
+/// A lazily built node-to-shard index. Only a hint, since the shards may have changed since it was
+/// built. Ignored in comparisons.
 #[derive(Default)]
 pub struct Places(OnceLock<BTreeMap<NodeId, ShardId>>);
 
@@ -418,7 +416,7 @@ impl fmt::Debug for Places {
 }
 
 impl Topology {
-    /// What all nodes have alike of this kind.
+    /// Returns the cluster-wide state of this kind.
     pub fn common(&self, kind: CommonKind) -> &Common {
         match kind {
             CommonKind::Functions => &self.functions,
@@ -429,7 +427,7 @@ impl Topology {
         }
     }
 
-    /// The same, to be changed.
+    /// Returns the cluster-wide state of this kind, mutably.
     pub fn common_mut(&mut self, kind: CommonKind) -> &mut Common {
         match kind {
             CommonKind::Functions => &mut self.functions,
@@ -440,12 +438,13 @@ impl Topology {
         }
     }
 
-    /// Whether slots belong to a shard of which nobody is left: no failover will serve them again.
+    /// Whether all members of some slot-owning shard have failed, so that no failover can restore
+    /// it.
     pub fn has_lost_shard(&self, health: &Health) -> bool {
         self.shards.values().any(|shard| shard.is_lost(health))
     }
 
-    /// Whether a shard that owns slots has no master that serves.
+    /// Whether some slot-owning shard has no serving master.
     pub fn has_failed_master(&self, health: &Health) -> bool {
         let has_failed = |shard: &Shard| {
             let (seen, run) = (health.of(shard.master.node), self.nodes.get(&shard.master.node));
@@ -472,7 +471,7 @@ impl Topology {
         self.shards.values().find(|shard| shard.slots.contains(slot))
     }
 
-    /// The shard of this name; the only shard there is also answers to `mymaster`.
+    /// Looks up a shard by name. If there is only one shard, `mymaster` also matches it.
     pub fn shard_named(&self, name: &str) -> Option<&Shard> {
         let only = || self.shards.values().next().filter(|_| self.shards.len() == 1);
         let named = self.shards.values().find(|shard| shard.name == name);
@@ -494,7 +493,7 @@ impl Topology {
             .find(|node| node.host == host && [node.port, node.tls_port].contains(&port))
     }
 
-    /// The same with the hosts and ports that a client is told who stands there.
+    /// Returns the topology with the hosts and ports that this client should use.
     #[must_use]
     pub fn seen_from(self: &Arc<Self>, client: &Viewpoint) -> Arc<Topology> {
         let is_told = |node: &Node| (client.ip(node), client.port(node)) == (&node.host, node.port);
@@ -513,8 +512,9 @@ impl Topology {
         Arc::new(topology)
     }
 
-    /// The configuration epoch that clients are shown for a shard. Redis takes one above all others for each
-    /// failover, and tools wait for that to rise; the epochs that decide here are a shard's own, one after the other.
+    /// The configuration epoch shown to clients for a shard. On each failover Redis picks an epoch
+    /// above all others, and tools wait for that increase. The epochs that the protocol uses are
+    /// sequential per shard.
     pub fn config_epoch(&self, shard: &Shard) -> Epoch {
         let told = self.nodes.get(&shard.master.node).map_or(Epoch(0), |node| node.config_epoch);
         shard.epoch.max(told)
@@ -527,13 +527,13 @@ impl Topology {
         shards.chain(nodes).max().unwrap_or_default()
     }
 
-    /// How many slots have an owner.
+    /// The number of assigned slots.
     pub fn slots_assigned(&self) -> usize {
         self.shards.values().map(|shard| shard.slots.count()).sum()
     }
 
-    /// The nodes that `viewer` knows: itself alone until it was met, then all that were met.
-    /// Without a viewer (a sentinel asks): every cluster node that was met or owns slots.
+    /// The nodes visible to `viewer`: only itself before `CLUSTER MEET`, then all met nodes.
+    /// Without a viewer (on a sentinel): every cluster node that was met or is in a shard.
     pub fn visible_to(&self, viewer: Option<NodeId>) -> Vec<&Node> {
         let met = |node: &&Node| node.met && node.is_cluster();
         match viewer {
@@ -550,37 +550,37 @@ impl Topology {
     }
 }
 
-/// Whether a node answers, as the sentinels see it.
+/// A node's reachability, as seen by the sentinels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Liveness {
-    /// It is heard.
+    /// Reachable.
     #[default]
     Online,
-    /// The sentinel that tells does not hear it (`fail?`).
+    /// Unreachable from the reporting sentinel (`fail?`).
     Suspected,
-    /// A majority of sentinels does not hear it (`fail`).
+    /// Unreachable from a majority of sentinels (`fail`).
     Failed,
 }
 
-/// What is seen of one node.
+/// The observed health of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeHealth {
-    /// Whether it answers.
+    /// The node's reachability.
     pub liveness: Liveness,
-    /// Its replication offset, when last heard.
+    /// The last reported replication offset.
     pub offset: ReplOffset,
-    /// Whether it is busy with a full synchronisation.
+    /// Whether a full sync is in progress.
     pub loading: bool,
-    /// Whether it is the master of a shard and does not serve, although it is not down.
+    /// Whether the node is a master that is up but not serving.
     pub waiting: bool,
 }
 
-/// What is seen of the nodes; a node that is absent is taken to be online.
+/// The observed health of all nodes. A node without an entry is assumed to be online.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Health(pub BTreeMap<NodeId, NodeHealth>);
 
 impl Health {
-    /// What is seen of this node.
+    /// Returns the health of this node.
     pub fn of(&self, node: NodeId) -> NodeHealth {
         self.0.get(&node).copied().unwrap_or_default()
     }

@@ -7,18 +7,19 @@ use slotward_types::Epoch;
 
 use crate::topology::Member;
 
-/// What the log remembers of groups that it does not manage, by the names under which they are watched.
+/// The log's record of groups that it does not manage, keyed by monitored name.
 ///
 /// **Invariant:** a group is a shard, claimed, released, or unknown to the log; never two of these.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Unmanaged {
-    /// Groups that are about to be taken over. Until they are, nobody changes their masters.
+    /// Groups about to be taken over. No sentinel changes their masters in the meantime.
     pub claimed: BTreeSet<String>,
-    /// Groups whose nodes are plain servers again. A node that still has the sentinels learns it here.
+    /// Groups whose nodes are plain servers again. Notifies nodes that are still connected to the
+    /// sentinels.
     pub released: BTreeMap<String, Released>,
 }
 
-/// How a group was released.
+/// A group's state at the time of its release.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Released {
     /// The last epoch that it had in the log.
@@ -30,18 +31,18 @@ pub struct Released {
 /// The last master that the log chose for a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerMaster {
-    /// The run of the node that was master.
+    /// The master's id and incarnation.
     pub member: Member,
-    /// Where it is reached: the host…
+    /// The host.
     pub host: String,
-    /// …the port…
+    /// The client port.
     pub port: u16,
-    /// …and the port for TLS; 0 if there is none.
+    /// The TLS port, or 0 if there is none.
     pub tls_port: u16,
 }
 
 impl FormerMaster {
-    /// The port for who speaks TLS, or does not.
+    /// Returns the port for a TLS or plaintext connection.
     pub fn port_for(&self, tls: bool) -> u16 {
         if tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }

@@ -1,4 +1,4 @@
-//! What a client is told of a node's address: that depends on where it stands.
+//! Selects the node address to give a client, based on how the client is connected.
 
 use std::sync::Arc;
 
@@ -6,46 +6,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::topology::Node;
 
-/// What a node has clients told beside its host and ports, or in their place. Nothing, where it is
-/// empty or 0.
+/// Client-facing addresses that supplement or override a node's host and ports. Empty or 0 means
+/// unset.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ForClients {
-    /// Its name (`cluster-announce-hostname`).
+    /// The hostname (`cluster-announce-hostname`).
     pub hostname: String,
-    /// The address for those who come by IPv4…
+    /// The address for IPv4 clients.
     pub ipv4: String,
-    /// …and by IPv6.
+    /// The address for IPv6 clients.
     pub ipv6: String,
-    /// The port…
+    /// The plaintext port.
     pub port: u16,
-    /// …and the one for TLS.
+    /// The TLS port.
     pub tls_port: u16,
-    /// As a replica it is not to be shown to clients of sentinels (`replica-announced no`).
+    /// Hide this replica from Sentinel clients (`replica-announced no`).
     pub hidden: bool,
 }
 
-/// What clients are sent to (`cluster-preferred-endpoint-type`).
+/// The kind of endpoint used in redirections (`cluster-preferred-endpoint-type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EndpointType {
-    /// Addresses.
+    /// IP addresses.
     #[default]
     Ip,
     /// Host names; `?` where a node has none.
     Hostname,
-    /// Nothing: they go on at the host that they have asked.
+    /// No endpoint: the client reuses the host of its current connection.
     Unknown,
 }
 
-/// Where a client stands.
+/// The properties of a client connection that determine which addresses it is given.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Viewpoint {
-    /// It reaches every node at this one host, if not at those that they announced.
+    /// If set, the client reaches all nodes at this host instead of their announced hosts.
     pub host: Option<Arc<str>>,
-    /// It speaks TLS.
+    /// Whether the client uses TLS.
     pub over_tls: bool,
-    /// It comes by IPv6.
+    /// Whether the client uses IPv6.
     pub over_ipv6: bool,
-    /// What it is sent to.
+    /// The preferred endpoint type.
     pub endpoint_type: EndpointType,
 }
 
@@ -61,7 +61,7 @@ impl Viewpoint {
         }
     }
 
-    /// The node's port: that of TLS for who speaks it, if there is one.
+    /// The node's port. TLS clients get the TLS port if there is one.
     pub fn port(&self, node: &Node) -> u16 {
         let plain = [node.for_clients.port, node.port];
         let secured = [node.for_clients.tls_port, node.tls_port];
@@ -69,7 +69,7 @@ impl Viewpoint {
         ports.into_iter().flatten().find(|port| *port != 0).unwrap_or(node.port)
     }
 
-    /// What stands before the port in `MOVED`. Whoever reaches all nodes at one host is told that.
+    /// The host part of a `MOVED` reply. The `host` override takes precedence.
     pub fn endpoint<'a>(&'a self, node: &'a Node) -> &'a str {
         match self.endpoint_type {
             EndpointType::Hostname if self.host.is_none() => match &*node.for_clients.hostname {

@@ -1,12 +1,11 @@
 //! The glob patterns of `KEYS`, `SCAN MATCH`, `PSUBSCRIBE` and `CONFIG GET`.
 //!
-//! `*` stands for any bytes, `?` for one byte, `[a-c]` and `[^a-c]` for one byte of (or not of) a
-//! class, and a backslash takes the next byte literally. Every token but `*` takes exactly one
-//! byte, so going back to the *last* star is always enough: the work is at most pattern × text,
-//! never exponential.
+//! `*` matches any bytes, `?` one byte, `[a-c]` and `[^a-c]` one byte in (or not in) a class, and a
+//! backslash escapes the next byte. Every token but `*` consumes exactly one byte, so backtracking
+//! to the *last* star suffices: the cost is O(pattern × text), never exponential.
 
-/// Beyond this many steps a pattern counts as not matching: a client must not be able to stop a
-/// worker with a long pattern and a long key.
+/// A match fails after this many steps, so that a long pattern and a long key cannot stall a
+/// worker.
 const STEPS_MAX: u64 = 1 << 24;
 
 /// Whether `text` matches `pattern`.
@@ -21,7 +20,8 @@ pub fn glob_match_nocase(pattern: &[u8], text: &[u8]) -> bool {
 
 fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
     let (mut p, mut t) = (0, 0);
-    // Where to go on after the last star: the pattern behind it, and the text it has taken so far.
+    // Backtracking point: the pattern position after the last star, and the end of the text it has
+    // consumed.
     let mut star: Option<(usize, usize)> = None;
     for _ in 0..STEPS_MAX {
         if p < pattern.len() && pattern[p] == b'*' {
@@ -46,8 +46,8 @@ fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool 
     false
 }
 
-/// Matches one byte against the token at the start of `pattern` (which is not empty, and no star):
-/// the length of the token, or `None` if the byte does not match.
+/// Matches one byte against the first token of `pattern`, which must exist and not be a star.
+/// Returns the token's length on a match.
 fn one_byte(pattern: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> Option<usize> {
     let same = |a: u8| fold(a) == fold(byte);
     match pattern {
@@ -62,8 +62,8 @@ fn one_byte(pattern: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> Option<
     }
 }
 
-/// Whether the class (given from behind its `[`) contains the byte, and how long it is up to and
-/// including its `]`. A class that is never closed ends with the pattern.
+/// Returns whether the class (starting after its `[`) contains the byte, and its length including
+/// the `]`. An unclosed class extends to the end of the pattern.
 fn class_contains(class: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
@@ -73,7 +73,7 @@ fn class_contains(class: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> (bo
             [] => return (found != negated, at),
             [b']', ..] => return (found != negated, at + 1),
             [b'\\', literal, ..] => {
-                // Inside a class an escaped byte is compared as it is, in either mode.
+                // Inside a class, an escaped byte is always compared case-sensitively.
                 found |= *literal == byte;
                 at += 2;
             }

@@ -1,11 +1,11 @@
-//! Who and which version: node ids, replication ids, incarnations, epochs, offsets.
+//! Identifiers and versions: node IDs, replication IDs, incarnations, epochs and offsets.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Text that is not 40 hexadecimal digits.
+/// Error for an ID that is not 40 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not an id of 40 hexadecimal digits")]
+#[error("invalid ID: expected 40 hexadecimal digits")]
 pub struct InvalidHexId;
 
 macro_rules! hex_id {
@@ -16,7 +16,7 @@ macro_rules! hex_id {
         pub struct $name([u8; 20]);
 
         impl $name {
-            /// The id made of these bytes (random ones, when it is a new id).
+            /// Creates an ID from its bytes, which should be random for a new ID.
             pub const fn from_bytes(bytes: [u8; 20]) -> Self {
                 Self(bytes)
             }
@@ -59,22 +59,23 @@ macro_rules! hex_id {
 }
 
 hex_id! {
-    /// A node's name for life: 160 random bits, shown as 40 hexadecimal digits. Identity is never
-    /// an address.
+    /// A node's permanent ID: 160 random bits, shown as 40 hexadecimal digits. Nodes are never
+    /// identified by address.
     NodeId
 }
 
 hex_id! {
-    /// Names one history of writes (Redis's `master_replid`).
+    /// Identifies a replication history (Redis's `master_replid`).
     ReplId
 }
 
-/// One run of a node's process. Raised at every start, so (node, incarnation) never names two runs.
+/// Identifies one run of a node's process. Increases at every start, so (node, incarnation) is
+/// unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Incarnation(pub u64);
 
-/// A shard's epoch: raised whenever its master changes or is confirmed anew.
+/// A shard's epoch. Increases whenever its master changes or is reconfirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Epoch(pub u64);
@@ -93,7 +94,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A position in a shard's replication stream: how many bytes came before it.
+/// A byte offset in a shard's replication stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplOffset(pub u64);

@@ -1,9 +1,9 @@
-//! The words that every other crate shares: slots, epochs, offsets, ids, times.
+//! Basic types shared by all crates: slots, epochs, offsets, IDs and times.
 //!
-//! Owns no behaviour beyond what makes a value of one of these types right by construction.
-//! Has no wire format: how a type travels is decided where it travels (`proto`, `rdb`, `resp`).
+//! Contains little beyond the logic that makes these types valid by construction. Wire formats are
+//! defined elsewhere (`proto`, `rdb`, `resp`).
 //!
-//! **Invariant:** a value that exists is in range; two numbers that can be confused are two types.
+//! **Invariant:** every value is in range, and numbers that could be confused have distinct types.
 
 pub mod geo;
 mod glob;
@@ -26,10 +26,10 @@ pub use time::{Millis, UnixMillis};
 #[cfg(target_arch = "x86_64")]
 pub use wide::has_wide_registers;
 
-/// The version of Redis that clients are to take us for. They choose commands and forms of replies by it.
+/// The Redis version advertised to clients, which use it to choose commands and reply formats.
 pub const REDIS_VERSION: &str = "8.2.3";
 
-/// What is added to a sentinel's RESP port to get its gRPC port, unless that is told. From 26379 it
-/// stays below the ports that Linux hands out to outgoing connections (32768 and up): one of those,
-/// even a peer's attempt to reach this very port, could otherwise take it before the sentinel starts.
+/// Default offset from a sentinel's RESP port to its gRPC port. With port 26379, the result stays
+/// below Linux's ephemeral range (32768 and up). Otherwise an outgoing connection, even a peer's
+/// attempt to reach that very port, could occupy it before the sentinel starts.
 pub const GRPC_PORT_OFFSET: u16 = 1_000;

@@ -1,20 +1,20 @@
-//! How many letters of a text differ from a word: one more, one less or another one.
+//! Levenshtein distance: the number of character insertions, deletions and substitutions.
 
-/// Mistakes between the beginnings of a word and a text that grows.
+/// Incremental edit distance between a fixed word and a growing text.
 #[derive(Debug)]
 pub struct Mistakes<'w> {
     word: &'w str,
-    /// Entry `n` is about the word's first `n` letters.
+    /// Entry `n` is the distance to the word's first `n` characters.
     counts: Vec<usize>,
 }
 
 impl<'w> Mistakes<'w> {
-    /// Begins with the empty text.
+    /// Starts with an empty text.
     pub fn new(word: &'w str) -> Mistakes<'w> {
         Mistakes { word, counts: (0..=word.chars().count()).collect() }
     }
 
-    /// The text has one more letter.
+    /// Appends a character to the text.
     pub fn add(&mut self, letter: char) {
         let mut diagonal = self.counts[0];
         self.counts[0] += 1;
@@ -25,12 +25,12 @@ impl<'w> Mistakes<'w> {
         }
     }
 
-    /// With the whole word.
+    /// The distance between the current text and the whole word.
     pub fn now(&self) -> usize {
         self.counts[self.counts.len() - 1]
     }
 
-    /// However both go on, there will be no fewer.
+    /// A lower bound on the distance for any extension of the text.
     pub fn least(&self) -> usize {
         self.counts.iter().copied().min().unwrap_or_default()
     }

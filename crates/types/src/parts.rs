@@ -1,46 +1,47 @@
-//! The parts that a value of one of Redis's module types is written in.
+//! Serialization traits for Redis module types.
 //!
-//! Dumps and files hold such a value as a sequence of numbers, doubles and strings. Crates that own
-//! such a type write and read the sequence through these traits; `rdb` gives the parts their bytes.
+//! `DUMP` payloads and RDB files store such a value as a sequence of *parts*: integers, doubles and
+//! strings. The crate that defines a type reads and writes them through these traits; `rdb`
+//! implements the byte encoding.
 
-/// A sequence of parts that no value of its type is written as. Says what is wrong in it.
+/// Error for a malformed module value, with a description of the problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidParts(pub &'static str);
 
-/// Takes the parts of a value, in their order.
+/// Writes a value's parts in order.
 pub trait WriteParts {
-    /// An integer. Signed ones travel as their two's complement.
+    /// Writes an integer. Signed values use two's complement.
     fn number(&mut self, number: u64);
-    /// A floating-point number.
+    /// Writes a double.
     fn double(&mut self, number: f64);
-    /// Bytes.
+    /// Writes a byte string.
     fn string(&mut self, bytes: &[u8]);
 }
 
-/// Gives the parts of a value, in their order. Fails when another part comes, or none.
+/// Reads a value's parts in order.
 ///
-/// Counts among the numbers are a stranger's word: nothing may be reserved for them. Strings have
-/// arrived whole.
+/// Counts are untrusted and must not be used to preallocate. Returned strings have been read in
+/// full.
 pub trait ReadParts {
-    /// Why there is no such part.
+    /// The error for a missing or mistyped part.
     type Error: From<InvalidParts>;
 
-    /// The next part, which is an integer.
+    /// Reads an integer.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the next part is missing or has another type.
     fn number(&mut self) -> Result<u64, Self::Error>;
 
-    /// The next part, which is a floating-point number.
+    /// Reads a double.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the next part is missing or has another type.
     fn double(&mut self) -> Result<f64, Self::Error>;
 
-    /// The next part, which is bytes.
+    /// Reads a byte string.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the next part is missing or has another type.
     fn string(&mut self) -> Result<Vec<u8>, Self::Error>;
 }

@@ -1,7 +1,7 @@
-//! A hint to the processor's cache.
+//! CPU cache prefetching.
 #![allow(unsafe_code)]
 
-/// Asks the processor to fetch the cache line at this address, which need not be valid.
+/// Prefetches the cache line at `address`, which need not be valid.
 #[inline]
 pub fn prefetch(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]

@@ -1,4 +1,4 @@
-//! Hash slots: which of the 16384 a key lives in.
+//! Mapping of keys to the 16384 hash slots.
 //!
 //! The rule is Redis Cluster's: CRC16 (XMODEM) of the key's hash tag, or of the whole key if it
 //! has none, modulo 16384.
@@ -7,7 +7,7 @@ use std::fmt;
 
 use memchr::memchr;
 
-/// One of the 16384 hash slots. A `Slot` that exists is in range.
+/// One of the 16384 hash slots. Always in range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
@@ -20,7 +20,7 @@ pub struct InvalidSlot(pub u64);
 const _: () = assert!(65_536 % Slot::COUNT as u32 == 0);
 
 impl Slot {
-    /// How many slots there are.
+    /// Number of slots.
     pub const COUNT: u16 = 16_384;
     /// The first slot.
     pub const ZERO: Slot = Slot(0);
@@ -38,7 +38,7 @@ impl Slot {
         self.0
     }
 
-    /// The slot's number, to index with.
+    /// The slot's number as an array index.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -61,8 +61,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The part of the key that decides its slot: what stands between the first `{` and the next `}`,
-/// if that is not empty, else the whole key.
+/// The part of the key that determines its slot: the bytes between the first `{` and the next `}`
+/// if non-empty, otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
@@ -79,8 +79,8 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(tag) % Slot::COUNT)
 }
 
-/// False if the key has no `{`. Keys are short, and most have none: eight bytes at a time are seen
-/// through faster than a search for the place begins.
+/// Returns `false` if the key has no `{`. Most keys are short and untagged, so checking eight bytes
+/// at a time beats the setup cost of `memchr`.
 #[inline]
 fn may_have_tag(key: &[u8]) -> bool {
     const LOW: u64 = 0x0101_0101_0101_0101;

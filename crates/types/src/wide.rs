@@ -1,10 +1,10 @@
-//! Functions over many bytes, compiled twice: for any processor, and for one with wider registers.
+//! Runtime SIMD dispatch: compiles a function for both the baseline CPU and AVX2.
 
-/// Defines functions whose body is compiled for any processor of its kind, and once more for one with wide
-/// registers, which is chosen at run time where it is there. The body is a function with `#[inline(always)]`.
+/// Defines functions that are compiled for the baseline CPU and again with AVX2, and that pick a
+/// version at run time. The body must be an `#[inline(always)]` function.
 ///
-/// The module that uses it allows `unsafe_code`: the call of the wide form is only right after the processor has
-/// been asked, which is done here.
+/// The calling module must allow `unsafe_code`: calling the SIMD version is only sound after the
+/// feature detection that this macro performs.
 #[macro_export]
 macro_rules! widened {
     ($($(#[$doc:meta])* $vis:vis fn $name:ident($($arg:ident: $t:ty),*) $(-> $out:ty)? = $body:path;)*) => {$(
@@ -18,7 +18,7 @@ macro_rules! widened {
                     $body($($arg),*)
                 }
                 if $crate::has_wide_registers() {
-                    // SAFETY: the processor has been asked for these features.
+                    // SAFETY: these CPU features were detected above.
                     return unsafe { wide($($arg),*) };
                 }
             }
@@ -27,7 +27,7 @@ macro_rules! widened {
     )*};
 }
 
-/// Whether the processor has what the wide forms of [`widened!`] need.
+/// Whether the CPU supports the features that the SIMD versions from [`widened!`] need.
 #[cfg(target_arch = "x86_64")]
 #[inline]
 pub fn has_wide_registers() -> bool {

@@ -1,7 +1,7 @@
-//! What sockets have received beyond their share. It stays in the provided buffers until it is read.
+//! Data received beyond a socket's quota. It stays in the provided buffers until it is read.
 //!
-//! The kernel receives for a socket until it has no buffer left, before it can be asked to stop. Copies of all that
-//! would take megabytes for each client that begins a long pipeline, and a node at its limit would evict keys for them.
+//! A multishot receive can use up all buffers before it is cancelled. Copying that data would take
+//! megabytes per client that starts a long pipeline, and make a node at `maxmemory` evict keys.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::buffers::{COUNT, Filled};
 use crate::queues::Index;
 
-/// For how long a socket that nobody reads may keep buffers that others lack.
+/// Maximum time an unread socket may hold buffers during a shortage.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 struct Kept {
@@ -18,7 +18,7 @@ struct Kept {
     since: Instant,
 }
 
-/// The buffers that sockets keep, the oldest first. There are no more than [`COUNT`].
+/// The buffers held by sockets, oldest first. At most [`COUNT`].
 #[derive(Default)]
 pub(crate) struct Backlog(VecDeque<Kept>);
 

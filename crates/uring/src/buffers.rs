@@ -1,4 +1,4 @@
-//! Provided buffers: the kernel picks one for whatever arrives, and gets it back once it has been copied.
+//! Provided buffers: the kernel picks one per receive, and gets it back once the data is copied.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -7,13 +7,13 @@ use std::ptr::NonNull;
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
-/// The number under which the kernel knows them.
+/// The buffer group ID.
 pub(crate) const GROUP: u16 = 0;
-/// When more is received at once than they hold, the other sockets are read by system calls.
+/// Number of buffers. When they run out, sockets are read with system calls.
 pub(crate) const COUNT: u16 = 256;
 /// A pipeline of 64 short commands fits into one.
 const BYTES: usize = 4 << 10;
-/// The list of free buffers comes first: it has to begin a page.
+/// The buffer ring comes first in the mapping, since it must be page-aligned.
 const LIST_BYTES: usize = COUNT as usize * size_of::<BufRingEntry>();
 const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
 
@@ -28,7 +28,7 @@ pub(crate) struct Filled {
 
 impl Filled {
     /// # Safety
-    /// A completion has named this buffer and this length, and is looked at once.
+    /// `id` and `len` must come from a completion that is processed only once.
     pub(crate) unsafe fn new(id: u16, len: usize) -> Filled {
         assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
         Filled { id, len }
@@ -42,24 +42,25 @@ pub(crate) struct Buffers {
 }
 
 impl Buffers {
-    /// Gives buffers to a ring.
+    /// Allocates the buffers and registers them with a ring.
     ///
     /// # Safety
     /// [`GROUP`] is unregistered from the ring before they are dropped.
     pub(crate) unsafe fn register(ring: &Submitter<'_>) -> io::Result<Buffers> {
         let (access, kind) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: a new mapping, wherever there is room.
+        // SAFETY: a new anonymous mapping, at an address chosen by the kernel.
         let mapped = unsafe { libc::mmap(std::ptr::null_mut(), ALL_BYTES, access, kind, -1, 0) };
         let memory = NonNull::new(mapped.cast()).filter(|_| mapped != libc::MAP_FAILED);
         let mut buffers = Buffers { memory: memory.ok_or_else(io::Error::last_os_error)?, tail: 0 };
         (0..COUNT).for_each(|id| buffers.provide(id));
-        // SAFETY: the list begins a page, and lives until it is unregistered, as the caller promises.
+        // SAFETY: the list is page-aligned, and the caller guarantees that it lives until it is
+        // unregistered.
         unsafe { ring.register_buf_ring_with_flags(mapped.addr() as u64, COUNT, GROUP, 0)? };
         Ok(buffers)
     }
 
-    /// Appends what the kernel has put into a buffer, and gives the buffer back.
+    /// Appends a buffer's data to `into` and returns the buffer to the kernel.
     #[allow(clippy::needless_pass_by_value, reason = "a buffer is given back once")]
     pub(crate) fn take(&mut self, filled: Filled, into: &mut Vec<u8>) {
         let Filled { id, len } = filled;
@@ -87,7 +88,7 @@ impl Buffers {
 
 impl Drop for Buffers {
     fn drop(&mut self) {
-        // SAFETY: our own mapping, which the kernel no longer knows of.
+        // SAFETY: we own the mapping, and it is no longer registered with the kernel.
         unsafe { libc::munmap(self.memory.as_ptr().cast(), ALL_BYTES) };
     }
 }

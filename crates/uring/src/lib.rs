@@ -1,12 +1,13 @@
-//! Clients' sockets served through `io_uring`, inside a tokio runtime of one thread.
+//! Client socket I/O through `io_uring`, inside a single-threaded tokio runtime.
 //!
-//! With `epoll` a command that comes alone costs two system calls, a read and a write. Here the kernel receives by
-//! itself, into buffers that the ring provides, and all replies of a round go to it in one call. The crate knows
-//! nothing of RESP. The runtime still sleeps in `epoll`, where the ring is one descriptor among others.
+//! With `epoll`, an unpipelined command costs two system calls: a read and a write. Here multishot
+//! receives fill provided buffers, and all replies of a round are submitted in one call. The crate
+//! is independent of RESP. The runtime still sleeps in `epoll`, with the ring as one of its
+//! descriptors.
 //!
-//! **Invariants:** bytes arrive in order and once, whichever way they were read. A socket that nobody reads from soon
-//! stops receiving, and what it has by then waits in the ring's buffers, not on the heap. The kernel is never left with
-//! an address or a descriptor that has been given back.
+//! **Invariants:** bytes arrive in order and exactly once, on either read path. An unread socket
+//! soon stops receiving, and its excess data waits in the ring's buffers, not on the heap. The
+//! kernel never holds a freed address or a closed descriptor.
 
 mod backlog;
 mod buffers;

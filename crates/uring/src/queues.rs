@@ -1,4 +1,4 @@
-//! The kernel's two queues: requests go in, completions come out and change the state of their sockets.
+//! The submission and completion queues. Completions update the state of their sockets.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -15,15 +15,15 @@ use crate::buffers::{Buffers, Filled, GROUP};
 use crate::state::{BULK_BYTES, Reading, State, Writing};
 
 const SUBMISSIONS: u32 = 256;
-/// Beyond these the kernel keeps completions in a list of its own: none is lost.
+/// Completion queue size. The kernel keeps any overflow in a list, so none is lost.
 const COMPLETIONS: u32 = 1024;
-/// The replies of a round are handed over early when there are so many bytes of them.
+/// A round's replies are submitted early once they reach this size.
 const OUTGOING_BYTES_MAX: usize = 128 << 10;
 
-/// The place of a socket in the table.
+/// A socket's index in the table.
 pub(crate) type Index = usize;
 
-/// What a socket asks of the kernel.
+/// The type of an `io_uring` operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Request {
     Receive,
@@ -37,7 +37,7 @@ impl Request {
     const ALL: [Request; 5] =
         [Request::Receive, Request::Readable, Request::Writable, Request::Send, Request::Cancel];
 
-    /// The number by which its completions name it.
+    /// The `user_data` that identifies its completions.
     fn tag(self, index: Index) -> u64 {
         (index * Self::ALL.len() + self as usize) as u64
     }
@@ -55,28 +55,28 @@ pub(crate) struct Queues {
     backlog: Backlog,
     sockets: Vec<Option<State>>,
     vacant: Vec<Index>,
-    /// The replies of this round, one behind the other.
+    /// The replies of this round, concatenated.
     outgoing: Vec<u8>,
-    /// Which of them go to whom.
+    /// The socket and range of each reply.
     sends: Vec<(Index, Range<usize>)>,
-    /// Sends that the kernel has and has not completed.
+    /// Number of sends in flight.
     sending: usize,
-    /// Completions that are out of the queue and have not been looked at.
+    /// Completions dequeued but not yet processed.
     completed: Vec<cqueue::Entry>,
-    /// The task that submits, while it sleeps.
+    /// The submitter task's waker, while it sleeps.
     pub(crate) submitter: Option<Waker>,
 }
 
 impl Queues {
     pub(crate) fn new() -> io::Result<Queues> {
-        // A single issuer came with Linux 6.0, as did requests that receive again and again: older kernels refuse here.
+        // Single-issuer mode and multishot receive both need Linux 6.0, so older kernels fail here.
         let ring = IoUring::builder()
             .setup_single_issuer()
             .setup_coop_taskrun()
             .setup_submit_all()
             .setup_cqsize(COMPLETIONS)
             .build(SUBMISSIONS)?;
-        // A filter of system calls may allow a ring and forbid its use.
+        // A seccomp filter may allow creating a ring but not entering it.
         ring.submit()?;
         // SAFETY: `drop` unregisters them.
         let buffers = unsafe { Buffers::register(&ring.submitter())? };
@@ -112,7 +112,7 @@ impl Queues {
         self.sockets[index].as_mut().expect("a socket stays while it has a user or a request")
     }
 
-    /// Takes a socket out of the table, unless the kernel still has a request that names it.
+    /// Removes a socket from the table, unless it has requests in flight.
     pub(crate) fn remove(&mut self, index: Index) -> Option<State> {
         let mut state = self.sockets[index].take_if(|state| state.requests == 0)?;
         while let Some(buffer) = self.backlog.next_of(index) {
@@ -125,7 +125,7 @@ impl Queues {
         Some(state)
     }
 
-    /// Gives a socket that has been read from the next of its backlog.
+    /// Refills a socket's receive buffer from its backlog.
     #[inline]
     pub(crate) fn refill(&mut self, index: Index) {
         let Some(state) = &mut self.sockets[index] else { return };
@@ -136,7 +136,7 @@ impl Queues {
         }
     }
 
-    /// Whether the kernel has few buffers, even after those were copied that nobody reads.
+    /// Whether buffers are still scarce after reclaiming the overdue ones.
     fn lacks_buffers(&mut self) -> bool {
         while self.backlog.is_long() {
             let Some((index, buffer)) = self.backlog.next_overdue() else { return true };
@@ -146,9 +146,9 @@ impl Queues {
         false
     }
 
-    /// Has the kernel receive for a socket, or say when there is something.
+    /// Starts a multishot receive, or a poll for readability.
     pub(crate) fn await_bytes(&mut self, index: Index) {
-        // Without a buffer, a request to receive ends at once and would be made again and again.
+        // Without buffers a receive fails immediately, which would cause a busy loop.
         let lacks_buffers = self.lacks_buffers();
         let state = self.state(index);
         let socket = Fd(state.stream.as_raw_fd());
@@ -162,7 +162,7 @@ impl Queues {
         }
     }
 
-    /// Has the kernel say when a socket takes more.
+    /// Starts a poll for writability.
     pub(crate) fn await_room(&mut self, index: Index) {
         let state = self.state(index);
         state.writing = Writing::Polling;
@@ -170,7 +170,7 @@ impl Queues {
         self.push(index, Request::Writable, poll.build());
     }
 
-    /// Ends all that the kernel waits for on behalf of a socket.
+    /// Cancels a socket's pending receives and polls.
     pub(crate) fn cancel_all(&mut self, index: Index) {
         self.stop_reading(index);
         if self.state(index).writing == Writing::Polling {
@@ -193,7 +193,7 @@ impl Queues {
         self.push(index, Request::Cancel, opcode::AsyncCancel::new(request.tag(index)).build());
     }
 
-    /// Keeps bytes for the next submission. [`State::sent`] then says how many of them the socket took.
+    /// Queues bytes for the next submission. The result appears in [`State::sent`].
     #[inline]
     pub(crate) fn send(&mut self, index: Index, bytes: &[u8]) {
         if self.outgoing.len() + bytes.len() > OUTGOING_BYTES_MAX {
@@ -207,13 +207,13 @@ impl Queues {
         self.wake_submitter();
     }
 
-    /// Whether something waits to be handed to the kernel, or to be fetched from it.
+    /// Whether there are requests to submit or overflowed completions to fetch.
     pub(crate) fn has_work(&mut self) -> bool {
         let submissions = self.ring.submission();
         !self.sends.is_empty() || !submissions.is_empty() || submissions.cq_overflow()
     }
 
-    /// Hands all requests to the kernel.
+    /// Submits all pending requests.
     pub(crate) fn submit(&mut self) {
         let mut sends = std::mem::take(&mut self.sends);
         self.sending += sends.len();
@@ -227,7 +227,7 @@ impl Queues {
         self.sends = sends;
         self.enter(0);
         self.reap();
-        // Sends that may not wait are complete by now. This makes sure of it before their bytes go.
+        // Non-blocking sends should be complete by now. Make sure before reusing their buffer.
         while self.sending > 0 {
             self.enter(1);
             self.reap();
@@ -235,11 +235,11 @@ impl Queues {
         self.outgoing.clear();
     }
 
-    /// Looks at all completions, and wakes whom they concern.
+    /// Processes all completions and wakes their tasks.
     pub(crate) fn reap(&mut self) {
         self.completed.extend(self.ring.completion());
         let mut next = 0;
-        // Looking at one may fetch more.
+        // Processing one may dequeue more.
         while let Some(completion) = self.completed.get(next).cloned() {
             self.on_completion(&completion);
             next += 1;
@@ -255,7 +255,7 @@ impl Queues {
         let (result, is_last) = (completion.result(), !cqueue::more(completion.flags()));
         let state = self.sockets[index].as_mut().expect("a socket stays while it has a request");
         if let Some(id) = cqueue::buffer_select(completion.flags()) {
-            // SAFETY: this completion names the buffer, and is looked at once.
+            // SAFETY: the buffer comes from this completion, which is processed only once.
             let buffer = unsafe { Filled::new(id, result.max(0) as usize) };
             match state.received.len() < BULK_BYTES {
                 true => self.buffers.take(buffer, &mut state.received),
@@ -265,7 +265,7 @@ impl Queues {
         match request {
             Request::Receive if is_last => state.on_last_receive(result),
             Request::Receive | Request::Cancel => {}
-            // Also after an error: the system call finds it again.
+            // Even on an error, which the next read reports.
             Request::Readable => state.reading = Reading::Ready,
             Request::Writable => {
                 state.writing = Writing::Ready;
@@ -298,20 +298,20 @@ impl Queues {
     }
 
     fn enqueue(&mut self, entry: &squeue::Entry) {
-        // SAFETY: a request names a socket, which stays open until its last completion, and at most bytes of
-        // `outgoing`, which `submit` leaves alone until theirs.
+        // SAFETY: a request refers only to its socket, which stays open until its last completion,
+        // and to bytes of `outgoing`, which `submit` leaves unchanged until the sends complete.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
             self.enter(0);
             self.completed.extend(self.ring.completion());
         }
     }
 
-    /// One system call. Who needs more than it has done calls again.
+    /// Calls `io_uring_enter` once. The caller retries if needed.
     fn enter(&mut self, completions: usize) {
         if let Err(error) = self.ring.submit_and_wait(completions) {
             let passing = [libc::EINTR, libc::EAGAIN, libc::EBUSY, libc::ENOMEM];
             let is_passing = error.raw_os_error().is_some_and(|code| passing.contains(&code));
-            assert!(is_passing, "the kernel refuses a ring that it has accepted: {error}");
+            assert!(is_passing, "io_uring_enter failed: {error}");
         }
     }
 
@@ -325,7 +325,8 @@ impl Queues {
 
 impl Drop for Queues {
     fn drop(&mut self) {
-        // By itself the kernel would end the requests some time later, and sockets would stay open until then.
+        // Cancel synchronously. Ring teardown is asynchronous and would keep the sockets open for a
+        // while.
         let _none_left = self.ring.submitter().register_sync_cancel(None, CancelBuilder::any());
         let unregistered = self.ring.submitter().unregister_buf_ring(GROUP);
         unregistered.expect("buffers that were registered can be taken back");

@@ -1,7 +1,7 @@
-//! A ring inside a runtime: who submits, and when completions are looked at.
+//! Integrates a ring with the runtime: submitting requests and reaping completions.
 //!
-//! The first request of a round wakes the task that submits. It runs behind all tasks that are ready, so it finds
-//! their requests as well.
+//! The first request of a round wakes the submitter task. It runs after all ready tasks, so it
+//! batches their requests too.
 
 use std::cell::RefCell;
 use std::io;
@@ -26,14 +26,15 @@ thread_local! {
 pub struct Ring(Rc<RefCell<Queues>>);
 
 impl Ring {
-    /// Makes a ring and the task that serves it, in the local runtime of this thread.
+    /// Creates a ring and spawns its submitter on this thread's local runtime.
     ///
     /// # Errors
     /// If the kernel is older than 6.0, or does not allow it.
     #[allow(unsafe_code)]
     pub fn start() -> io::Result<Ring> {
         let queues = Queues::new()?;
-        // SAFETY: the submitter keeps the queues, which own the descriptor, for longer than this.
+        // SAFETY: the queues own the descriptor, and the submitter drops them after this
+        // registration.
         let descriptor =
             unsafe { AsyncFd::register_with_interest(queues.descriptor(), Interest::READABLE)? };
         let queues = Rc::new(RefCell::new(queues));
@@ -42,24 +43,24 @@ impl Ring {
         Ok(Ring(queues))
     }
 
-    /// Serves a socket that does not block from now on.
+    /// Moves a non-blocking socket onto the ring.
     pub fn adopt(&self, stream: TcpStream) -> Socket {
         Socket::new(self.0.clone(), stream)
     }
 }
 
-/// Wakes the tasks for which this thread's ring has something, if it has a ring.
+/// Processes the completions of this thread's ring, if it has one.
 ///
-/// Call it when the runtime has slept. The kernel interrupts that sleep to receive, and `epoll` would tell of the
-/// result only when it is asked once more.
+/// Call when the runtime unparks. The kernel interrupts the sleep to receive, but `epoll` would
+/// report the completion only on its next call.
 pub fn reap() {
     if let Ok(Some(queues)) = OF_THREAD.try_with(|queues| queues.borrow().upgrade()) {
         queues.borrow_mut().reap();
     }
 }
 
-/// Reaps as soon as `epoll` tells of the ring. If that waited for a task's turn, clients would wait for two turns of
-/// whoever keeps the thread busy.
+/// Reaps as soon as `epoll` reports the ring. Reaping in a task would make clients wait for two
+/// turns of any busy task.
 struct Reaper(Waker);
 
 impl Wake for Reaper {
@@ -70,7 +71,7 @@ impl Wake for Reaper {
 }
 
 struct Submitter {
-    /// Goes first: the ring closes what it names.
+    /// Dropped first, since the ring closes the descriptor.
     descriptor: AsyncFd<RawFd>,
     queues: Rc<RefCell<Queues>>,
 }
@@ -80,11 +81,11 @@ impl Submitter {
         let own = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         let reaper = Waker::from(Arc::new(Reaper(own.clone())));
         let turns = std::future::poll_fn(|_| {
-            // Readiness is forgotten before the queue is looked at, so nothing slips in between.
+            // Clear readiness before checking the queue, to avoid a lost wakeup.
             while let Poll::Ready(ready) =
                 self.descriptor.poll_read_ready(&mut Context::from_waker(&reaper))
             {
-                // The runtime ends.
+                // The runtime is shutting down.
                 let Ok(mut ready) = ready else { return Poll::Ready(()) };
                 ready.clear_ready();
             }

@@ -29,15 +29,15 @@ impl Socket {
 
     #[inline]
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Queues, Index) -> T) -> T {
-        action(&mut self.queues.borrow_mut(), self.index.expect("it leaves the ring as it ends"))
+        action(&mut self.queues.borrow_mut(), self.index.expect("the socket is still on the ring"))
     }
 
-    /// Lends the socket itself, for its addresses and options.
+    /// Borrows the underlying socket, for its addresses and options.
     pub fn inspect<T>(&self, look: impl FnOnce(&TcpStream) -> T) -> T {
         self.with(|queues, index| look(&queues.state(index).stream))
     }
 
-    /// Whether there may be something to read, or the stream has ended; or registers to be woken.
+    /// Polls for read readiness or EOF.
     #[inline]
     pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
         self.with(|queues, index| {
@@ -55,7 +55,7 @@ impl Socket {
         })
     }
 
-    /// Reads what has arrived, or registers to be woken. Nothing is read at the end of the stream.
+    /// Polls for a read. Reading zero bytes means EOF.
     #[inline]
     pub fn poll_read(
         &self,
@@ -64,7 +64,7 @@ impl Socket {
     ) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_readable(context));
-            // A client that always has more lets the others have their turns.
+            // Cooperative yielding keeps a busy client from starving the others.
             ready!(coop::poll_proceed(context)).made_progress();
             match self.try_read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -73,10 +73,10 @@ impl Socket {
         }
     }
 
-    /// Reads what has arrived.
+    /// Reads without blocking.
     ///
     /// # Errors
-    /// `WouldBlock` if that is nothing.
+    /// `WouldBlock` if no data is available.
     #[inline]
     pub fn try_read(&self, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
         self.with(|queues, index| {
@@ -102,10 +102,10 @@ impl Socket {
         })
     }
 
-    /// Writes as much as the socket takes now, by a system call of its own.
+    /// Writes without blocking, using a direct system call.
     ///
     /// # Errors
-    /// `WouldBlock` if that is nothing.
+    /// `WouldBlock` if the send buffer is full.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.with(|queues, index| {
             let state = queues.state(index);
@@ -115,7 +115,8 @@ impl Socket {
         })
     }
 
-    /// The same in one call with the writes of all tasks that are ready now. The bytes are copied: they should be few.
+    /// Writes in one system call with all other ready tasks. The bytes are copied, so use it for
+    /// small writes.
     pub async fn write_in_round(&self, bytes: &[u8]) -> io::Result<usize> {
         self.with(|queues, index| queues.send(index, bytes));
         poll_fn(|context| {
@@ -128,7 +129,7 @@ impl Socket {
         .await
     }
 
-    /// Whether the socket may take more, or registers to be woken.
+    /// Polls for write readiness.
     pub fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.with(|queues, index| {
             let state = queues.state(index);
@@ -146,7 +147,7 @@ impl Socket {
         coop::poll_proceed(context).map(|budget| budget.made_progress())
     }
 
-    /// Leaves the ring: the socket, and what was received and not read.
+    /// Detaches from the ring. Returns the socket and any unread data.
     pub async fn leave(mut self) -> (TcpStream, Vec<u8>) {
         self.with(Queues::cancel_all);
         let state = poll_fn(|context| {
@@ -164,11 +165,11 @@ impl Socket {
 #[allow(unsafe_code)]
 fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
     let room = buffer.remaining();
-    // SAFETY: `recv` makes no byte uninitialised.
+    // SAFETY: `recv` never de-initialises bytes.
     let read = SockRef::from(&state.stream).recv(unsafe { buffer.unfilled_mut() });
     match read {
         Ok(len) => {
-            // SAFETY: the kernel has written so many.
+            // SAFETY: the kernel has written `len` bytes.
             unsafe { buffer.assume_init(len) };
             buffer.advance(len);
             state.note_read(len);

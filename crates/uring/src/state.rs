@@ -1,4 +1,4 @@
-//! What the ring knows of one socket, and what each completion changes about that.
+//! Per-socket state and its transitions.
 
 use std::io;
 use std::net::TcpStream;
@@ -8,37 +8,37 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Who sends so much at once is better read by system calls, straight into the buffer that is meant. Also, a socket
-/// stops receiving when so much waits to be read.
+/// At this read size, direct system calls into the destination buffer are faster. A socket also
+/// stops receiving once this much is unread.
 pub(crate) const BULK_BYTES: usize = 8 << 10;
-/// After so many smaller reads in a row the kernel receives by itself again.
+/// Consecutive small reads after which multishot receive is used again.
 const SMALL_READS: u8 = 8;
 
-/// How bytes get here at the moment.
+/// The read state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// The socket had nothing more, and the kernel has not been asked yet.
+    /// No data is available, and no request is pending.
     Drained,
-    /// The socket may have something: a system call reads it.
+    /// Data may be available for a direct read.
     Ready,
     /// The kernel receives into provided buffers.
     Receiving,
-    /// The kernel says when there is something.
+    /// A poll for readability is pending.
     Polling,
-    /// The kernel has been asked to end one of these two.
+    /// The receive or poll is being cancelled.
     Cancelling,
-    /// Nothing more comes. With the number of the error, if there was one.
+    /// EOF, or an error with its code.
     Ended(Option<i32>),
 }
 
-/// Whether the socket takes more.
+/// The write state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writing {
-    /// As far as we know.
+    /// Presumed writable.
     Ready,
-    /// It took nothing, and the kernel has not been asked yet.
+    /// A write would block, and no poll is pending.
     Full,
-    /// The kernel says when it does.
+    /// A poll for writability is pending.
     Polling,
 }
 
@@ -47,21 +47,22 @@ pub(crate) enum Writing {
 pub(crate) struct State {
     /// The socket in the runtime's `epoll`, once it is half closed. Dropped before `stream`.
     epoll: Option<Box<AsyncFd<RawFd>>>,
-    /// Whether the peer sends no more. The ring then ends every poll at once, whatever it was asked for.
+    /// Whether the peer has shut down its write side. Every ring poll then completes immediately,
+    /// whatever its event mask.
     pub(crate) is_half_closed: bool,
-    /// Stays open while the kernel has a request that names it.
+    /// Stays open while it has requests in flight.
     pub(crate) stream: TcpStream,
     pub(crate) reading: Reading,
     pub(crate) writing: Writing,
-    /// What the kernel has received and nobody has read, or the beginning of that: the rest is in the backlog.
+    /// Received but unread bytes. Any excess is in the backlog.
     pub(crate) received: Vec<u8>,
-    /// What came of the last write of a round.
+    /// The result of the last batched write.
     pub(crate) sent: Option<io::Result<usize>>,
-    /// Requests whose last completion has not come.
+    /// Number of requests in flight.
     pub(crate) requests: u32,
-    /// Nobody uses it any more: it is closed with its last request.
+    /// The handle was dropped. The socket closes when its last request completes.
     pub(crate) is_abandoned: bool,
-    /// Of the one task that uses it.
+    /// The waker of the owning task.
     pub(crate) waker: Waker,
     small_reads_missing: u8,
 }
@@ -88,7 +89,7 @@ impl State {
         self.small_reads_missing > 0
     }
 
-    /// So many bytes came at once.
+    /// Records the size of a read.
     pub(crate) fn note_read(&mut self, bytes: usize) {
         self.small_reads_missing = match bytes >= BULK_BYTES {
             true => SMALL_READS,
@@ -96,17 +97,18 @@ impl State {
         };
     }
 
-    /// The kernel has stopped receiving, with this result.
+    /// Handles the final completion of a multishot receive.
     pub(crate) fn on_last_receive(&mut self, result: i32) {
         self.reading = match -result {
             0 => Reading::Ended(None),
-            // Bytes came and the queue of completions was full; or no buffer was free; or we asked for it.
+            // The completion queue was full, no buffer was free, or we cancelled it.
             ..0 | libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => Reading::Ready,
             error => Reading::Ended(Some(error)),
         };
     }
 
-    /// Waits for room in a half-closed socket through `epoll`. `None` if the ring is to do it.
+    /// Polls a half-closed socket for writability through `epoll`. Returns `None` if the ring
+    /// should be used.
     #[allow(unsafe_code)]
     pub(crate) fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Option<Poll<()>> {
         if self.is_half_closed && self.epoll.is_none() {
@@ -122,7 +124,7 @@ impl State {
         }))
     }
 
-    /// Notes what a write says about room in the socket.
+    /// Updates the write state from a write's result.
     pub(crate) fn note_write(&mut self, result: &io::Result<usize>) {
         let is_full = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         if is_full && self.writing == Writing::Ready {

@@ -1,4 +1,4 @@
-//! Rings against real sockets. Where the kernel allows no ring, there is nothing to test.
+//! Tests with real sockets. Skipped if the kernel does not allow `io_uring`.
 
 use std::future::poll_fn;
 use std::io::{self, Read, Write};
@@ -67,7 +67,7 @@ fn pattern(len: usize, seed: usize) -> Vec<u8> {
     (0..len).map(|at| (at / 251 + at + seed) as u8).collect()
 }
 
-/// Runs a client that blocks, and the ring meanwhile.
+/// Runs a blocking client while driving the ring.
 async fn beside<T: Send + 'static>(client: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(client).await.unwrap()
 }
@@ -100,7 +100,7 @@ fn more_sockets_than_buffers_and_places_in_the_queue_are_all_served() {
         let served: Vec<_> =
             sockets.into_iter().map(|socket| spawn_local(echo(socket, 16 << 10))).collect();
         for round in 0..3 {
-            // The ring stands still meanwhile, so everything arrives at once.
+            // The ring is not polled in the meantime, so everything arrives at once.
             for (number, client) in clients.iter_mut().enumerate() {
                 client.write_all(&pattern(5000, round + number)).unwrap();
             }
@@ -158,7 +158,7 @@ fn a_socket_that_is_not_read_stops_receiving_and_leaves_with_what_it_has() {
     });
 }
 
-/// A socket whose client has sent all that the kernel takes, with these bytes, and that nobody reads.
+/// Returns an unread socket whose client has filled the kernel's buffers, and the bytes sent.
 async fn flooded(ring: &Ring) -> (Socket, TcpStream, Vec<u8>) {
     let (socket, mut client) = pair(ring);
     socket.inspect(|stream| SockRef::from(stream).set_recv_buffer_size(4 << 20)).unwrap();

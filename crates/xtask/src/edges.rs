@@ -1,14 +1,14 @@
-//! Which crate may use which: the table of docs/architecture.md, checked.
+//! Enforces the crate dependency table in docs/internals/architecture.md.
 
 use crate::walk::Text;
 
-/// A crate of ours.
+/// A workspace crate.
 pub(crate) struct Crate {
-    /// Its folder under `crates/`.
+    /// Its directory under `crates/`.
     pub(crate) name: &'static str,
-    /// Our crates that it may depend on.
+    /// The workspace crates that it may depend on.
     pub(crate) may_use: &'static [&'static str],
-    /// Whether it is below the line: no sockets, files, clock, threads, ambient randomness.
+    /// Whether it is pure: no sockets, files, clocks, threads or ambient randomness.
     pub(crate) pure: bool,
 }
 
@@ -20,7 +20,7 @@ const fn shell(name: &'static str, may_use: &'static [&'static str]) -> Crate {
     Crate { name, may_use, pure: false }
 }
 
-/// Low to high.
+/// All crates, lowest layer first.
 pub(crate) const CRATES: &[Crate] = &[
     pure("types", &[]),
     pure("resp", &["types"]),
@@ -130,7 +130,7 @@ pub(crate) const CRATES: &[Crate] = &[
     shell("xtask", &[]),
 ];
 
-/// Complaints about the manifest of a crate.
+/// Returns the dependency violations in a crate's manifest.
 pub(crate) fn check_manifest(manifest: &Text) -> Vec<String> {
     let Some(name) = crate_of(&manifest.path) else { return Vec::new() };
     let Some(known) = CRATES.iter().find(|known| known.name == name) else {
@@ -144,12 +144,12 @@ pub(crate) fn check_manifest(manifest: &Text) -> Vec<String> {
         .collect()
 }
 
-/// The crate whose file this is.
+/// The crate that contains this file.
 pub(crate) fn crate_of(path: &str) -> Option<&str> {
     path.strip_prefix("crates/")?.split('/').next()
 }
 
-/// The lines of `[dependencies]`; what only tests or build scripts use is free.
+/// The lines of `[dependencies]`. Dev and build dependencies are unrestricted.
 fn ordinary_dependencies(manifest: &str) -> impl Iterator<Item = &str> {
     let mut inside = false;
     manifest.lines().map(str::trim).filter(move |line| {

@@ -1,18 +1,18 @@
-//! How long functions and files are. Long ones are listed, and the list only shrinks.
+//! Length limits for functions and files, with an allowlist that may only shrink.
 
 use std::collections::BTreeMap;
 
 use crate::walk::Text;
 
-/// From here a function must be in the list.
+/// Functions of at least this many lines must be in the allowlist.
 const FUNCTION_LINES: usize = 70;
-/// From here a file must be in the list.
+/// Files of at least this many lines must be in the allowlist.
 const FILE_LINES: usize = 1000;
 
-/// The list, from the root.
+/// The allowlist's path, relative to the repository root.
 pub(crate) const LIST: &str = "crates/xtask/long.txt";
 
-/// What is longer than it should be: `path` or `path function` and its lines.
+/// Returns the line counts of overlong items, keyed by `path` or `path function`.
 pub(crate) fn long(files: &[Text]) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for file in files {
@@ -20,7 +20,7 @@ pub(crate) fn long(files: &[Text]) -> BTreeMap<String, usize> {
         if lines >= FILE_LINES {
             found.insert(file.path.clone(), lines);
         }
-        // What tests expect is data.
+        // Test functions are exempt: they are mostly data.
         if file.path.ends_with("/tests.rs") || file.path.contains("/tests/") {
             continue;
         }
@@ -35,7 +35,7 @@ pub(crate) fn long(files: &[Text]) -> BTreeMap<String, usize> {
     found
 }
 
-/// The functions of a file formatted by rustfmt, and their lines.
+/// Returns each function's name and line count. Assumes rustfmt formatting.
 fn functions(text: &str) -> Vec<(&str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -67,8 +67,7 @@ fn function_name(line: &str) -> Option<&str> {
     }
 }
 
-/// Complaints about what is long and not in the list, longer than in the list, or listed as longer
-/// than it is.
+/// Reports overlong items that are unlisted, have grown, or are shorter than listed.
 pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
     let now = long(files);
     let listed: BTreeMap<&str, usize> = list
@@ -95,7 +94,7 @@ pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
     complaints
 }
 
-/// The list as it would be written now: shorter entries lowered, none raised.
+/// Returns the updated allowlist. Entries are lowered or removed, never raised.
 pub(crate) fn lowered(files: &[Text], list: &str) -> String {
     let now = long(files);
     let mut out = String::new();

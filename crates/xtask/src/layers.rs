@@ -1,17 +1,16 @@
-//! The folders of the server have an order, and an import runs down.
+//! Enforces the server's layering: a module may import only from its own or a lower layer.
 //!
-//! What still runs up is listed with its reason. The list only shrinks: a new import upwards is refused, and so is
-//! a line that nothing needs any more.
+//! The remaining upward imports are allowlisted with a reason. New ones are errors, and so are
+//! unused entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::walk::Text;
 
-/// Where the folders are.
+/// The directory that contains the layers.
 const SOURCES: &str = "crates/server/src/";
 
-/// Low to high: what a folder may use stands before it, and the folder itself. What lies beside the folders puts all
-/// together and stands above them.
+/// The layers, lowest first. Top-level files wire them together and rank above all of them.
 const FOLDERS: &[&str] = &[
     "platform",
     "services",
@@ -26,10 +25,10 @@ const FOLDERS: &[&str] = &[
     "http",
 ];
 
-/// The list, from the root.
+/// The allowlist's path, relative to the repository root.
 pub(crate) const LIST: &str = "crates/xtask/upward.txt";
 
-/// Complaints about imports that run up and are not in the list, and about lines that are not needed.
+/// Reports unlisted upward imports and unused allowlist entries.
 pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
     let found = upward(files);
     let mut listed = BTreeMap::new();
@@ -42,7 +41,8 @@ pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
     }
     for import in &found {
         if !listed.contains_key(import.as_str()) {
-            complaints.push(format!("{SOURCES}: {import} runs up: see docs/architecture.md"));
+            complaints
+                .push(format!("{SOURCES}: {import} runs up: see docs/internals/architecture.md"));
         }
     }
     for import in listed.keys().filter(|import| !found.contains(**import)) {
@@ -51,7 +51,7 @@ pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
     complaints
 }
 
-/// The imports that run up, as `module -> module`.
+/// Returns the upward imports, as `module -> module`.
 fn upward(files: &[Text]) -> BTreeSet<String> {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(&file.path)).collect();
     let mut found = BTreeSet::new();
@@ -66,7 +66,8 @@ fn upward(files: &[Text]) -> BTreeSet<String> {
     found
 }
 
-/// The module whose file this is: `node` for `node/mod.rs`, `node/live` for `node/live.rs` and for what is below it.
+/// A file's module: `node` for `node/mod.rs`, and `node/live` for `node/live.rs` and its
+/// submodules.
 fn module_of(path: &str) -> Option<&str> {
     let path = path.strip_prefix(SOURCES)?.strip_suffix(".rs")?;
     let Some((folder, rest)) = path.split_once('/') else {
@@ -76,14 +77,14 @@ fn module_of(path: &str) -> Option<&str> {
     Some(if first == "mod" { folder } else { &path[..folder.len() + 1 + first.len()] })
 }
 
-/// Where a module stands in the order.
+/// A module's layer index.
 fn place_of(module: &str) -> usize {
     let folder = module.split('/').next().unwrap_or_default();
     FOLDERS.iter().position(|known| *known == folder).unwrap_or(FOLDERS.len())
 }
 
-/// Where a file stands in the order, and what it is called. The highest folder that its path names counts:
-/// `services/acl/commands.rs` has the commands about users, beside what they are about.
+/// A file's layer index and display name. The highest layer named in its path wins, so that
+/// `services/acl/commands.rs` can sit next to the service it exposes.
 fn place_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
     let path = path.trim_start_matches(SOURCES).trim_end_matches(".rs");
     let named = path.split('/').filter(|part| FOLDERS.contains(part)).map(place_of);
@@ -94,7 +95,7 @@ fn place_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
     }
 }
 
-/// What the code names after `crate::`. Comments and tests may name everything.
+/// The modules referenced through `crate::`, ignoring comments and tests.
 fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code: Vec<&str> =
@@ -114,7 +115,8 @@ fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
     found
 }
 
-/// Reads a path or a group of them, gives the first two words of each, and what follows.
+/// Parses a path or use group, calls `found` with each path's first two segments, and returns the
+/// remaining text.
 fn read<'t>(
     text: &'t str,
     folder: Option<&'t str>,
@@ -138,7 +140,7 @@ fn read<'t>(
     after_path(rest)
 }
 
-/// What follows a path of which enough is known: the next of its group, or the group's end.
+/// Skips the rest of a path, up to the group's next item or its end.
 fn after_path(text: &str) -> &str {
     let mut depth = 0;
     for (at, c) in text.char_indices() {

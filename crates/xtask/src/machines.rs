@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 
 use crate::walk::Text;
 
-/// The page that lists them.
-pub(crate) const PAGE: &str = "docs/state-machines.md";
+/// The generated documentation page.
+pub(crate) const PAGE: &str = "docs/internals/state-machines.md";
 
-/// Each enum, the file that defines it, and the folder of the shell that drives its machine.
+/// Each enum, its defining file, and the directory of the I/O layer that drives its state machine.
 const ENUMS: [(&str, &str, &str); 7] = [
     ("NodeEvent", "crates/failover/src/node/mod.rs", "crates/server/src/"),
     ("NodeEffect", "crates/failover/src/node/mod.rs", "crates/server/src/"),
@@ -25,7 +25,7 @@ const HEAD: &str = "# Events and effects of the state machines\n\n\
     machines.\nThis page lists where the product sends each event and carries out each effect. `cargo xtask tidy` fails \
     if one\nexists only in the simulator.\n";
 
-/// The page, and the variants that the product does not use.
+/// Returns the generated page, and an error for each variant that the product does not use.
 pub(crate) fn survey(sources: &[Text]) -> (String, Vec<String>) {
     let (mut page, mut missing) = (HEAD.to_owned(), Vec::new());
     for (name, defined_in, shell) in ENUMS {
@@ -62,7 +62,7 @@ fn variants<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
     named.filter_map(|line| line.split(|letter: char| !letter.is_alphanumeric()).next()).collect()
 }
 
-/// Whether code outside tests makes a value of this variant (`constructs`), or else matches one.
+/// Whether non-test code constructs this variant (if `constructs`) or matches on it (otherwise).
 fn uses(text: &str, path: &str, constructs: bool) -> bool {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text);
     code.lines().filter(|line| !line.trim_start().starts_with("//")).any(|line| {

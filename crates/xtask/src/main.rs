@@ -1,8 +1,8 @@
-//! `cargo xtask`: what the repository checks about itself.
+//! `cargo xtask`: repository checks and code generation.
 //!
-//! `ci` runs every check and writes nothing but build outputs; `tidy` is the part about the text
-//! of the sources; `fix` and `docs` rewrite what `ci` would complain about. Depends on none of our
-//! crates, so that it still works when they do not build.
+//! `ci` runs every check and writes only build outputs. `tidy` lints the source text. `fix` and
+//! `docs` apply automatic fixes. Depends on no workspace crate, so it still works when they do not
+//! build.
 
 mod edges;
 mod functions;

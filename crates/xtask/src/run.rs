@@ -1,4 +1,4 @@
-//! The order of the checks, and running them.
+//! Runs the CI checks in order.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,14 +12,14 @@ use crate::{functions, tidy};
 /// Every crate but the simulator, whose `plants` feature would otherwise reach the product.
 const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"];
 
-/// Runs the simulator, optimised, with the arguments that follow.
+/// Runs the simulator in release mode with the remaining arguments.
 pub(crate) fn sim() -> Result<(), String> {
     let arguments: Vec<String> = env::args().skip(2).collect();
     let fixed = ["run", "--quiet", "--release", "--locked", "-p", "slotward-sim", "--"];
     cargo(&[&fixed[..], &arguments.iter().map(String::as_str).collect::<Vec<_>>()].concat(), &[])
 }
 
-/// The product is built without the switch that breaks rules: no crate it stands on asks for it.
+/// Checks that no dependency of the product enables the `plants` feature.
 fn no_plants() -> Result<(), String> {
     let tree = ["tree", "--locked", "-p", "slotward", "-e", "normal,features", "-f", "{p} {f}"];
     let mut command = Command::new(env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
@@ -61,7 +61,7 @@ fn rustdoc() -> Result<(), String> {
     cargo(&arguments, &[("RUSTDOCFLAGS", "-D warnings")])
 }
 
-/// What is written in Python (`ruff.toml` says which files) and for the shell.
+/// Lints the Python files selected by `ruff.toml`, and the shell scripts.
 fn scripts() -> Result<(), String> {
     let mut ruff = Command::new(python()?);
     ruff.args(["-m", "ruff", "check", "--quiet"]);
@@ -92,7 +92,7 @@ fn dependencies() -> Result<(), String> {
     finish(deny)
 }
 
-/// The page that the console serves: its types, a linter, and whether its libraries are as their makers published them.
+/// Checks the console's frontend: types, lints, and that vendored libraries match upstream.
 fn page() -> Result<(), String> {
     let mut install = Command::new(root().join("scripts/install.sh"));
     install.arg("page");
@@ -102,7 +102,7 @@ fn page() -> Result<(), String> {
     finish(check)
 }
 
-/// Writes the generated pages again: the tests that check them do it when told to.
+/// Regenerates the docs by running their tests with `UPDATE=1`.
 pub(crate) fn docs() -> Result<(), String> {
     let (page, _) = crate::machines::survey(&files("crates", &[".rs"])?);
     std::fs::write(root().join(crate::machines::PAGE), page).map_err(|error| error.to_string())?;
@@ -115,7 +115,7 @@ pub(crate) fn docs() -> Result<(), String> {
     finish(command)
 }
 
-/// Rewrites what `ci` would complain about.
+/// Applies automatic fixes for `ci` failures.
 pub(crate) fn fix() -> Result<(), String> {
     cargo(
         &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"],
@@ -129,14 +129,14 @@ pub(crate) fn fix() -> Result<(), String> {
     fs::write(&list, lowered).map_err(|error| format!("{}: {error}", list.display()))
 }
 
-/// Has clippy compile our crates, and fail where it would only warn. `cargo clippy` says the same to its driver,
-/// but stops before there is anything to run, and everything would be compiled twice.
+/// Compiles workspace crates with the clippy driver, denying warnings. `cargo clippy` passes the
+/// same variables but produces no binaries, so everything would be compiled twice.
 const WITH_CLIPPY: [(&str, &str); 2] = [
     ("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"),
     ("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__"),
 ];
 
-/// What [`WITH_CLIPPY`] says is understood: a file that it should complain of is refused.
+/// Verifies that [`WITH_CLIPPY`] works, by compiling a file that must fail a lint.
 fn clippy_refuses() -> Result<(), String> {
     let folder = root().join("target/clippy-refuses");
     let source = folder.join("poor.rs");
@@ -149,7 +149,7 @@ fn clippy_refuses() -> Result<(), String> {
     let said = String::from_utf8_lossy(&output.stderr);
     match !output.status.success() && said.contains("is_empty") {
         true => Ok(()),
-        false => Err(format!("clippy let a poor file pass: {said}")),
+        false => Err(format!("clippy accepted a file with a lint violation: {said}")),
     }
 }
 
@@ -188,13 +188,13 @@ fn pytest(arguments: &[&str]) -> Result<Command, String> {
     Ok(command)
 }
 
-/// The Python that has what the process tests need.
+/// The virtualenv's Python, which has the test dependencies.
 fn python() -> Result<PathBuf, String> {
     let python = root().join(".venv/bin/python");
     if python.exists() {
         Ok(python)
     } else {
-        Err("there is no .venv; `make test` makes it".to_owned())
+        Err("there is no .venv; `make test` creates it".to_owned())
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the text of the sources must look like.
+//! Source text lints.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use crate::functions;
 use crate::walk::{Text, files, root};
 use crate::{layers, links, machines};
 
-/// What crates below the line may not name, and why.
+/// Identifiers forbidden in pure crates, with reasons.
 const IMPURE: &[(&str, &str)] = &[
     ("tokio", "execution belongs to the shells"),
     ("std::net", "sockets belong to the shells"),
@@ -19,16 +19,16 @@ const IMPURE: &[(&str, &str)] = &[
     ("collections::HashSet", "its order differs between runs"),
 ];
 
-/// Where a crate below the line names one of them for a reason.
+/// Exceptions to the purity rule.
 const ALLOWED: &[(&str, &str)] = &[
-    // Those that may sleep (a snapshot's walk) wait for a slot on their own thread.
+    // Callers that may block (a snapshot scan) wait for a slot on their own thread.
     ("crates/keyspace/src/lock.rs", "std::thread"),
-    // Many worlds on all cores, and how fast; inside of one there is no thread and no clock.
+    // The runner parallelizes and times simulations. A simulation itself uses no threads or clocks.
     ("crates/sim/src/main.rs", "std::thread"),
     ("crates/sim/src/main.rs", "Instant::now"),
 ];
 
-/// Runs every check; the complaints are the error.
+/// Runs all lints, and returns their messages as the error.
 pub(crate) fn tidy() -> Result<(), String> {
     let sources = files("crates", &[".rs"])?;
     let mut complaints: Vec<String> = files("crates", &["Cargo.toml"])?
@@ -60,10 +60,10 @@ pub(crate) fn tidy() -> Result<(), String> {
     if complaints.is_empty() { Ok(()) } else { Err(complaints.join("\n")) }
 }
 
-/// The page that says where each rule of the failover protocol is kept.
-const RULES: &str = "docs/failover.md";
+/// The page that lists where each failover rule is enforced.
+const RULES: &str = "docs/internals/failover.md";
 
-/// Functions that the table of rules names and that are not there.
+/// Reports functions that the rule table names but that do not exist.
 fn lost_places(page: &str, sources: &[Text]) -> Vec<String> {
     let table = page.lines().take_while(|line| !line.starts_with("## "));
     let spans = table.filter(|line| line.starts_with("| ")).flat_map(|line| {
@@ -78,7 +78,7 @@ fn lost_places(page: &str, sources: &[Text]) -> Vec<String> {
         .collect()
 }
 
-/// Every module says first what it is.
+/// Requires a module-level doc comment.
 fn header(file: &Text) -> Option<String> {
     let fine = file.text.starts_with("//! ");
     (!fine).then(|| format!("{}: does not begin with a `//!` header", file.path))
@@ -91,7 +91,7 @@ fn purity(file: &Text) -> Vec<String> {
     if !in_sources || of_tests || !owner.is_some_and(|owner| owner.pure) {
         return Vec::new();
     }
-    // Tests may do what they like.
+    // Tests are exempt.
     let code = file.text.split("#[cfg(test)]").next().unwrap_or_default();
     let mut complaints = Vec::new();
     for (number, line) in code.lines().enumerate() {
@@ -106,7 +106,7 @@ fn purity(file: &Text) -> Vec<String> {
     complaints
 }
 
-/// Settings whose row says that they do something, and which nothing reads.
+/// Reports settings that are declared active but never read.
 fn unread_settings(sources: &[Text]) -> Vec<String> {
     const TABLE: &str = "crates/config/src/table.rs";
     let Some(table) = sources.iter().find(|file| file.path == TABLE) else { return Vec::new() };
@@ -132,7 +132,7 @@ fn active_settings(table: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether the text names this field, and not one whose name only begins so.
+/// Whether the text references exactly this field, rather than one with the same prefix.
 fn names_field(text: &str, field: &str) -> bool {
     text.match_indices(field).any(|(at, _)| {
         let next = text[at + field.len()..].chars().next();
@@ -140,7 +140,7 @@ fn names_field(text: &str, field: &str) -> bool {
     })
 }
 
-/// Words that promise to come back. Spelled in two parts, so that this file does not contain them.
+/// Reports unfinished-work markers. They are split here so that this file does not match itself.
 fn unfinished(file: &Text) -> Vec<String> {
     let words = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
     let holds = |line: &str| {

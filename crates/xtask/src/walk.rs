@@ -1,4 +1,4 @@
-//! The files of the repository.
+//! Repository file traversal.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,16 @@ pub(crate) fn root() -> PathBuf {
     here.ancestors().nth(2).unwrap_or(here).to_owned()
 }
 
-/// A text file: its path from the root, with `/`, and its text.
+/// A text file: its `/`-separated path relative to the root, and its contents.
 pub(crate) struct Text {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
-/// Folders that hold nothing of ours.
+/// Directories without project sources.
 const FOREIGN: &[&str] = &["target", "node_modules", "__pycache__"];
 
-/// All files under this folder of the repository whose names end so, sorted.
+/// Returns all files under `folder` with one of these suffixes, sorted by path.
 pub(crate) fn files(folder: &str, endings: &[&str]) -> Result<Vec<Text>, String> {
     let root = root();
     let mut found = Vec::new();

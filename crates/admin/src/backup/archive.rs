@@ -16,23 +16,24 @@ use super::store::{Store, Upload};
 const JSON_BYTES_MAX: u64 = 256 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The store has answered, and a file is missing or wrong. Any other error says nothing about the backup.
+/// The store responded, but a file is missing or corrupt. Other errors imply nothing about the
+/// backup's integrity.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Damage(pub(super) String);
 
-/// A file as a manifest names it.
+/// A manifest's record of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileSeal {
-    /// Its name, without the backup's folder.
+    /// File name, relative to the backup directory.
     pub(super) name: String,
-    /// How long it is.
+    /// File size.
     pub(super) bytes: u64,
-    /// Its checksum, in hexadecimal digits.
+    /// Hex-encoded checksum.
     pub(super) sha256: String,
 }
 
-/// A backup's folder in its store.
+/// A backup's directory in its store.
 #[derive(Clone, Copy)]
 pub(super) struct Archive<'a> {
     pub(super) store: &'a dyn Store,
@@ -45,7 +46,7 @@ impl Archive<'_> {
         format!("{}/{file}", self.name)
     }
 
-    /// Begins a file of about this size; 0 if it is unknown.
+    /// Creates a file. `bytes_expected` is a size hint, or 0 if unknown.
     pub(super) fn create(&self, file: &str, bytes_expected: u64) -> anyhow::Result<FileWriter> {
         self.create_as(file, bytes_expected, false)
     }
@@ -80,7 +81,7 @@ impl Archive<'_> {
         writer.finish()
     }
 
-    /// Has `read` read a file's content, and verifies the file.
+    /// Passes a file's contents to `read`, then verifies the file.
     pub(super) fn read<T>(
         &self,
         seal: &FileSeal,
@@ -127,7 +128,7 @@ impl Archive<'_> {
         Ok(checksum(&serde_json::to_value(value)?))
     }
 
-    /// Reads a document and its checksum; `None` if the store says that there is none.
+    /// Reads a document and its checksum. Returns `None` if it does not exist.
     pub(super) fn read_json<T: DeserializeOwned>(
         &self,
         file: &str,
@@ -157,7 +158,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Counts and hashes what passes through.
+/// A reader or writer that counts and hashes the bytes passing through.
 pub(super) struct Hashed<T> {
     inner: T,
     name: String,
@@ -204,7 +205,7 @@ impl<T: Write> Write for Hashed<T> {
     }
 }
 
-/// A file that is being written. If it is dropped, the store does not get it.
+/// A file being written. Dropping it aborts the upload.
 pub(super) enum FileWriter {
     Plain(Box<Hashed<Box<dyn Upload>>>),
     Encrypted(Box<StreamWriter<Hashed<Box<dyn Upload>>>>),

@@ -1,4 +1,4 @@
-//! What a store holds, by its listing.
+//! Discovers the backups in a store from its listing.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use super::manifest::{HEAD, Increment, MANIFEST, Manifest, increment_name};
 use super::state::Kind;
 use super::store::{Kept, Store, UNFINISHED};
 
-/// The files of a folder, by their names in it.
+/// The files in a directory, keyed by relative name.
 #[derive(Debug, Default)]
 pub(super) struct Listing(pub(super) BTreeMap<String, Kept>);
 
-/// Lists the folders at the top of a store, or only this one.
+/// Lists a store's top-level directories, or only `name`.
 pub(super) fn list(
     store: &dyn Store,
     name: Option<&str>,
@@ -64,12 +64,12 @@ impl Listing {
         self.0.contains_key(file)
     }
 
-    /// Whether a file is there, with its length.
+    /// Whether the file exists with the expected size.
     pub(super) fn has_whole(&self, seal: &FileSeal) -> bool {
         self.0.get(&seal.name).is_some_and(|file| file.bytes == seal.bytes)
     }
 
-    /// The highest number of an increment; 0 without any.
+    /// The highest increment number, or 0 if there is none.
     pub(super) fn last_increment(&self) -> u32 {
         let numbers = self
             .0
@@ -78,7 +78,8 @@ impl Listing {
         numbers.max().unwrap_or(0)
     }
 
-    /// The folder's manifest. `None` if it has none, or that of another program.
+    /// Reads the directory's manifest. Returns `None` if it is absent or belongs to another
+    /// program.
     pub(super) fn manifest(&self, archive: Archive<'_>) -> anyhow::Result<Option<Manifest>> {
         if !self.has(MANIFEST) {
             return Ok(None);
@@ -94,7 +95,7 @@ impl Listing {
         }
     }
 
-    /// The latest time that the backup holds.
+    /// Returns the latest point in time that the backup covers.
     pub(super) fn reach(
         &self,
         archive: Archive<'_>,
@@ -104,7 +105,7 @@ impl Listing {
             (1..=self.last_increment()).rev().filter(|number| self.has(&increment_name(*number)))
         {
             match archive.read_json::<Increment>(&increment_name(number)) {
-                // The chain reports it.
+                // Reported when the chain is read.
                 Err(error) if error.is::<super::archive::Damage>() => {}
                 read => {
                     let (last, _) = read?.with_context(|| {
@@ -118,13 +119,13 @@ impl Listing {
     }
 }
 
-/// Says that there is no backup, and where there are some if the path was too short or too long.
+/// Builds the "no backup" error, with a hint if the path is too shallow or too deep.
 pub(super) fn no_backup(store: &dyn Store, place: &str, name: Option<&str>) -> String {
     let files = store.list("").unwrap_or_default();
     let nearby = files.iter().find_map(|file| file.name.strip_suffix(MANIFEST));
     let hint = match nearby.map(|folder| (folder, folder.trim_end_matches('/').rsplit_once('/'))) {
         Some(("", _)) => {
-            "; it is one backup's folder: name the folder above it, and use --name".to_owned()
+            "; this is a single backup's directory: specify its parent and use --name".to_owned()
         }
         Some((_, Some((below, _)))) => {
             format!("; did you mean {}/{below}?", place.trim_end_matches('/'))

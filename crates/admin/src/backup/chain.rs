@@ -1,4 +1,5 @@
-//! The increments of a backup, verified: each names the checksum of the one before and begins where that ends.
+//! The verified chain of a backup's increments: each records its predecessor's checksum and starts
+//! where it ends.
 
 use std::thread;
 
@@ -10,7 +11,7 @@ use super::manifest::{HEAD, Head, Increment, Manifest, increment_name};
 use super::state::Kind;
 use crate::stop;
 
-/// Documents that are fetched at the same time. A day has thousands.
+/// Number of documents fetched concurrently. One day produces thousands.
 const PARALLEL: u32 = 16;
 
 #[derive(Default)]
@@ -24,7 +25,7 @@ impl Chain {
     /// Reads the increments, up to the one that reaches `second` if that is given.
     ///
     /// # Errors
-    /// When the store fails. That is not a gap.
+    /// Fails if the store fails, which does not count as a gap.
     pub(super) fn read(
         archive: Archive<'_>,
         manifest: &Manifest,
@@ -67,11 +68,11 @@ impl Chain {
             if manifest.format > 1 && increment.previous != previous {
                 // Either of the two may be the wrong one.
                 self.increments.pop();
-                return Err(damaged("it does not continue the document before it").into());
+                return Err(damaged("it does not continue the previous document").into());
             }
             ensure!(
                 number != known.number || checksum == known.checksum,
-                damaged("head.json has another checksum")
+                damaged("head.json has a different checksum")
             );
             if self.increments.last().zip(second).is_some_and(|(last, second)| last.until >= second)
             {
@@ -83,7 +84,7 @@ impl Chain {
         head.map(drop)
     }
 
-    /// Ends the chain before the first increment with a damaged file that the restore needs.
+    /// Truncates the chain before the first increment with a damaged file that the restore needs.
     pub(super) fn end_at_damage(
         &mut self,
         archive: Archive<'_>,

@@ -1,4 +1,4 @@
-//! `slotward check backup`: whether backups can be restored, and what is left over.
+//! `slotward check backup`: verifies that backups can be restored, and finds leftover files.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use super::{losses, progress_bar};
 use crate::cluster::say;
 use crate::stop;
 
-/// A folder with a younger file may belong to a running backup.
+/// Minimum age of leftovers: a directory with a newer file may belong to a running backup.
 const LEFT_OVER_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Where the backups are: a folder, or s3://BUCKET/PREFIX
+    /// Backup location: a directory, or s3://BUCKET/PREFIX
     store: String,
-    /// Look at this backup only
+    /// Check only this backup
     #[arg(long)]
     name: Option<String>,
-    /// Remove what interrupted backups have left behind a day ago or earlier
+    /// Remove leftovers of interrupted backups that are at least a day old
     #[arg(long)]
     fix: bool,
     /// With --fix, only list what it would remove
     #[arg(long)]
     dry_run: bool,
-    /// Only verify the chain and the checksums; needs no private key, memory or scratch folder
+    /// Only verify the chain and the checksums; needs no private key, memory or scratch directory
     #[arg(long)]
     quick: bool,
-    /// A folder with room for one backup, and one shard more
+    /// Scratch directory with space for one backup plus one shard
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(crate) struct Options {
     store_options: StoreOptions,
 }
 
-/// Whether all is well, afterwards.
+/// Returns whether no problems remain.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     stop::listen()?;
     let keys = &Keys::for_reading(&options.identity)?;
@@ -61,7 +61,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
         is_well &= match manifest {
             Ok(Some(manifest)) => check_backup(archive, manifest, listing, options)?,
             Ok(None) if listing.has(MARKER) => {
-                // The checks before may have taken hours.
+                // List again: the earlier checks may have taken hours.
                 let listing = &Listing::of(archive)?;
                 tidy(archive, listing, &Leftovers::of_incomplete(archive, listing)?, options)?
             }
@@ -88,7 +88,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     Ok(is_well)
 }
 
-/// Lists or removes leftovers. Returns whether none is left that should go.
+/// Lists or removes leftovers. Returns `true` if no removable ones remain.
 fn tidy(
     archive: Archive<'_>,
     listing: &Listing,
@@ -120,7 +120,7 @@ fn check_backup(
     let plan =
         Plan { archive, manifest, second: increments.last().map(|last| last.until), increments };
     if let Some(gap) = &gap {
-        say(&format!("{name}: what follows it ends early: {gap}"))?;
+        say(&format!("{name}: its chain of increments ends early: {gap}"))?;
     }
     let is_intact = verify_files(&plan)? && gap.is_none();
     let trial = if is_intact && !options.quick { try_restore(&plan, options) } else { Ok(()) };
@@ -139,8 +139,8 @@ fn check_backup(
     let verdict = match &trial {
         Err(error) => say(&format!("{name}: {error:#}"))
             .map(|()| "checksums match, but a trial restore FAILED")?,
-        Ok(()) if is_intact => "whole",
-        Ok(()) => "NOT whole",
+        Ok(()) if is_intact => "intact",
+        Ok(()) => "NOT intact",
     };
     say(&format!("{name}: {verdict}; {} shards, {reach}", plan.manifest.shards.len()))?;
     Ok(is_intact
@@ -153,7 +153,7 @@ fn check_backup(
         )?)
 }
 
-/// Lists the damaged files. Returns whether there is none.
+/// Prints the damaged files. Returns `true` if there are none.
 fn verify_files(plan: &Plan<'_>) -> anyhow::Result<bool> {
     let files = || plan.manifest.files().chain(plan.increments.iter().flat_map(Increment::files));
     let bar = progress_bar(
@@ -172,7 +172,7 @@ fn verify_files(plan: &Plan<'_>) -> anyhow::Result<bool> {
     Ok(is_intact)
 }
 
-/// Does all that a restore does before it looks at its target.
+/// Runs every restore step that precedes access to the target.
 fn try_restore(plan: &Plan<'_>, options: &Options) -> anyhow::Result<()> {
     let is_absent = |kind| {
         matches!(kind, Kind::Users | Kind::Settings) && !plan.manifest.state.contains_key(&kind)

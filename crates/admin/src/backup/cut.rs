@@ -1,9 +1,9 @@
-//! One moment for the whole cluster, without trusting clocks.
+//! A consistent cut across all shards that does not rely on clocks.
 //!
-//! All masters are asked to hold back writes; when all have said that nothing is being written any more,
-//! each says how long its history is; then writes go on. The moment T at which the last master had begun
-//! to hold back lies within every shard's silence. So what was answered before T is before each shard's
-//! offset, and what was sent after T is behind it.
+//! Writes are paused on all masters. Once all have confirmed the pause, each reports its
+//! replication offset, and writes resume. The instant T at which the last master paused falls
+//! within every shard's pause. So every write acknowledged before T precedes its shard's offset,
+//! and every write sent after T follows it.
 
 use std::time::{Duration, Instant};
 
@@ -18,37 +18,39 @@ use super::ownership::Claim;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// For how long writes may be held back. They go on by themselves then, whatever becomes of us, and if
-/// that was before all had answered, the cut is none. It takes a few round trips.
+/// Write pause timeouts for successive attempts. A pause expires by itself even if this process
+/// dies; if it expires before all masters have replied, the cut is invalid. A cut takes a few round
+/// trips.
 const PAUSES_MS: [u64; 3] = [250, 1000, 3000];
-/// Slots keep moving whole while writes are paused. A cut during which one changed its owner is repeated.
+/// Atomic slot moves continue while writes are paused. A cut is retried if a slot changed owner
+/// during it.
 const MOVE_RETRIES: usize = 10;
 
-/// Where a shard's history stood.
+/// A shard's replication position at the cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Point {
-    /// The history.
+    /// The replication ID.
     pub(super) history: ReplId,
-    /// Its length.
+    /// The replication offset.
     pub(super) offset: ReplOffset,
-    /// The master's clock there, in milliseconds.
+    /// The master's clock at the cut, in milliseconds.
     pub(super) clock_ms: i64,
 }
 
-/// The moment.
+/// A consistent point in time across all shards.
 #[derive(Debug)]
 pub(super) struct Cut {
-    /// By our clock.
+    /// Time of the cut by the local clock.
     pub(super) at: jiff::Timestamp,
-    /// For how long writes were held back.
+    /// Duration of the write pause.
     pub(super) held: Duration,
-    /// Each shard, in the order of the masters.
+    /// One position per shard, in the order of the masters.
     pub(super) points: Vec<Point>,
-    /// The slots of each shard there.
+    /// Each shard's slots at the cut.
     pub(super) claims: Vec<Claim>,
 }
 
-/// Finds one moment for all these masters.
+/// Takes a consistent cut across these masters.
 pub(super) fn cut(access: &Access, masters: &[&str], is_cluster: bool) -> anyhow::Result<Cut> {
     let mut clients =
         masters.iter().map(|master| access.connect(master)).collect::<Result<Vec<_>, _>>()?;
@@ -72,15 +74,15 @@ fn within_pause(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Cut>
             return Ok(cut);
         }
     }
-    anyhow::bail!("the masters do not answer fast enough for a moment common to all of them")
+    anyhow::bail!("the masters reply too slowly for a consistent cut across all shards")
 }
 
-/// Sends the same to all, then takes all answers.
+/// Sends a command to all nodes, then reads all replies.
 fn ask_all(clients: &mut [Client], words: &[&str]) -> Result<Vec<Value>, ClientError> {
     let mut request = Vec::new();
     encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
     clients.iter_mut().try_for_each(|client| client.send(&request))?;
-    // All of them are taken, so that each answer belongs to its question.
+    // Read every reply, even after an error, to keep requests and replies in step.
     let answers: Vec<_> = clients.iter_mut().map(Client::receive).collect();
     answers.into_iter().collect()
 }
@@ -89,10 +91,10 @@ fn attempt(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::R
     let begun = Instant::now();
     let looked = look(clients, pause_ms, is_cluster);
     let held = begun.elapsed();
-    // If that fails, they go on by themselves.
+    // If this fails, the pause expires by itself.
     let _by_themselves = ask_all(clients, &["CLIENT", "UNPAUSE"]);
-    let (at, points, claims) = looked.context("cannot find a moment common to all shards")?;
-    // The pause of each began after we had asked for it, and so ended later than this.
+    let (at, points, claims) = looked.context("cannot take a consistent cut across all shards")?;
+    // Each pause started after it was requested, so none can expire sooner than this.
     let is_valid = held < Duration::from_millis(pause_ms);
     Ok(is_valid.then_some(Cut { at, held, points, claims }))
 }
@@ -102,15 +104,16 @@ type Looked = (jiff::Timestamp, Vec<Point>, Vec<Claim>);
 fn look(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Looked> {
     ask_all(clients, &["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])?;
     let at = jiff::Timestamp::now();
-    // A master that has been replaced, and does not know it yet, would have held back nothing. Replies about
-    // data leave under a lease only, so whoever answers this is, after `at`, the only one of its shard.
+    // Pausing a stale master that does not yet know it was replaced has no effect. Data replies
+    // require a lease, so a node that replies to this is its shard's only master after `at`.
     ask_all(clients, &["DBSIZE"])?;
     let before = claims(clients, is_cluster)?;
     let infos = ask_all(clients, &["INFO", "replication"])?;
     let times = ask_all(clients, &["TIME"])?;
     let is_stable = claims(clients, is_cluster)? == before;
     let points = infos.iter().zip(&times).map(|(info, time)| point(info, time));
-    let points = points.collect::<Option<Vec<_>>>().context("a master does not tell its offset")?;
+    let points =
+        points.collect::<Option<Vec<_>>>().context("a master does not report its offset")?;
     Ok((at, points, if is_stable { before } else { Vec::new() }))
 }
 

@@ -11,17 +11,17 @@ use clap::Args;
 
 use crate::access::read_secret;
 
-/// Ends the name of an encrypted file.
+/// File name suffix of encrypted files.
 pub(super) const SUFFIX: &str = ".age";
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
 
 /// The options of commands that read backups.
 #[derive(Debug, Clone, Args)]
 pub(super) struct IdentityOptions {
-    /// A file with the private key of an encrypted backup, as age-keygen writes it; may be repeated
+    /// Private key file for an encrypted backup, in age-keygen format; may be repeated
     #[arg(long, value_name = "FILE")]
     identity: Vec<PathBuf>,
-    /// A file with the passphrase of an identity that `age --passphrase` has encrypted
+    /// File with the passphrase of an identity encrypted by `age --passphrase`
     #[arg(long, value_name = "FILE", requires = "identity")]
     passphrase_file: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ impl Keys {
     pub(super) fn decrypt<R: Read>(&self, input: R) -> anyhow::Result<StreamReader<R>> {
         ensure!(
             !self.identities.is_empty(),
-            "the backup is encrypted: name its private key with --identity"
+            "the backup is encrypted: specify its private key with --identity"
         );
         match Decryptor::new(input)?
             .decrypt(self.identities.iter().map(|key| &**key as &dyn Identity))
@@ -108,7 +108,7 @@ fn read_identities(
     let (bytes, mut text) = (slotward_config::without_mark(&bytes)?, String::new());
     if let Ok(encrypted) = Decryptor::new(ArmoredReader::new(bytes.trim_ascii_start())) {
         let passphrase =
-            passphrase.context("it is encrypted: name its passphrase with --passphrase-file")?;
+            passphrase.context("it is encrypted: specify its passphrase with --passphrase-file")?;
         let key = age::scrypt::Identity::new(read_secret(passphrase)?.into());
         let plain = encrypted.decrypt(std::iter::once(&key as &dyn Identity));
         plain

@@ -1,4 +1,4 @@
-//! `--keep`: old backups are removed when a new one is whole.
+//! `--keep`: removes old backups once a new one is complete.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -13,13 +13,13 @@ use super::manifest::{HEAD, Head};
 use super::{removal, warn};
 use crate::cluster::say;
 
-/// Which backups stay.
+/// The retention policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keep {
-    /// So many, the new one included.
+    /// Keep this many backups, including the new one.
     Count(usize),
-    /// Those that are needed to restore to any moment of this time: whatever is younger, and the one before, which may
-    /// have been followed.
+    /// Keep the backups needed to restore to any point in this window: all within it, plus the
+    /// preceding one, whose increments may extend into it.
     For(Duration),
 }
 
@@ -37,14 +37,14 @@ impl FromStr for Keep {
             _ => 0,
         };
         match number.checked_mul(seconds) {
-            None | Some(0) => bail!("write how many (7), or for how long (36h, 14d, 8w)"),
+            None | Some(0) => bail!("expected a count (7) or a duration (36h, 14d, 8w)"),
             Some(seconds) => Ok(Keep::For(Duration::from_secs(seconds))),
         }
     }
 }
 
 impl Keep {
-    /// The backups that may go, of those taken at these times.
+    /// Returns the backups outside the policy, given the times they were taken.
     fn superfluous(self, mut taken: Vec<(Timestamp, String)>, now: Timestamp) -> Vec<String> {
         taken.sort();
         let staying = match self {
@@ -60,14 +60,14 @@ impl Keep {
         taken.into_iter().take(going).map(|(_, name)| name).collect()
     }
 
-    /// Removes what is superfluous now that this backup is complete. An error does not make the backup fail.
+    /// Removes expired backups after `newest` has completed. An error does not fail the backup.
     pub(super) fn apply(self, newest: Archive<'_>) {
         if let Err(error) = self.try_apply(newest, false) {
-            warn(&format!("old backups are still there: {error:#}"));
+            warn(&format!("cannot remove old backups: {error:#}"));
         }
     }
 
-    /// The same with its error. A dry run counts a backup taken now, and removes nothing.
+    /// Fallible version of `apply`. A dry run assumes a backup taken now, and removes nothing.
     pub(super) fn try_apply(self, newest: Archive<'_>, is_dry_run: bool) -> anyhow::Result<()> {
         let (mut taken, mut needed, now) =
             (Vec::new(), BTreeSet::from([newest.name.to_owned()]), Timestamp::now());
@@ -89,7 +89,7 @@ impl Keep {
                     }
                 }
                 Err(error) if !error.is::<Damage>() => return Err(error),
-                // It must not take the place of a good one.
+                // A damaged backup must not displace a good one.
                 _ => warn(&format!("backup {name} is damaged: it is neither counted nor removed")),
             }
         }
@@ -114,7 +114,7 @@ fn is_being_followed(
     listing: &Listing,
     now: Timestamp,
 ) -> anyhow::Result<bool> {
-    /// A process whose next increment is overdue by this much has ended.
+    /// A process whose next increment is overdue by this much is presumed dead.
     const OVERDUE_S: i64 = 3600;
     if !listing.has(HEAD) {
         // Version 0.2 writes none.
@@ -165,7 +165,7 @@ mod tests {
         };
         assert_eq!(gone("2"), "123");
         assert_eq!(gone("9"), "");
-        // 4 is a day old, and stays; the morning before is in what followed 3.
+        // 4 is a day old and is kept; the preceding morning is covered by the increments of 3.
         assert_eq!(gone("1d"), "12");
         assert_eq!(gone("60h"), "1");
         assert_eq!(gone("1h"), "123");

@@ -1,4 +1,4 @@
-//! Following a node as a replica does, without keeping a data set.
+//! A replication link that follows a node like a replica, without keeping a data set.
 
 use std::io;
 use std::sync::Arc;
@@ -13,36 +13,36 @@ use slotward_replication::{
 use crate::access::Access;
 use crate::client::{self, Stream};
 
-/// How long it may take until a node is spoken to.
+/// Timeout for establishing the connection.
 const CONNECTING: Duration = Duration::from_secs(10);
-/// How long a read waits before it is looked whether to stop.
+/// Read timeout between cancellation checks.
 const MOMENT: Duration = Duration::from_millis(100);
-/// A node says something more often than that, if only `PING`.
+/// A live node sends data, at least a `PING`, more often than this.
 const SILENCE: Duration = Duration::from_secs(60);
 const ACK_PERIOD: Duration = Duration::from_secs(1);
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Why nothing more comes.
+/// The reason a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
-    /// We wanted it so.
-    #[error("it was given up")]
+    /// Cancelled locally.
+    #[error("cancelled")]
     GivenUp,
     /// The connection broke.
     #[error("the link to a node broke: {0}")]
     Broken(#[from] io::Error),
-    /// The node does not give what it was asked for.
+    /// The node refused the sync request.
     #[error("{0}")]
     Refused(#[from] HandshakeError),
-    /// Nothing was heard for long.
-    #[error("a node says nothing any more")]
+    /// The idle timeout expired.
+    #[error("the link to a node timed out")]
     Silent,
 }
 
-/// A link to a node that sends what it has.
+/// A replication link to a node.
 pub(super) struct NodeStream {
     stream: Box<dyn Stream>,
-    /// Received and not taken yet.
+    /// Bytes received but not yet consumed.
     received: Vec<u8>,
     piece: Vec<u8>,
     heard: Instant,
@@ -51,7 +51,7 @@ pub(super) struct NodeStream {
 }
 
 impl NodeStream {
-    /// Asks a node for its data set, or for what follows a position.
+    /// Requests a full sync, or a partial sync from `resume`.
     pub(super) fn open(
         access: &Access,
         address: &str,
@@ -88,7 +88,7 @@ impl NodeStream {
         }
     }
 
-    /// The next line, without its end.
+    /// Reads the next line, without its terminator.
     fn line(&mut self) -> Result<Vec<u8>, LinkError> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
@@ -100,7 +100,7 @@ impl NodeStream {
         }
     }
 
-    /// Waits a moment for more.
+    /// Waits up to one poll interval for more data.
     fn receive(&mut self) -> Result<(), LinkError> {
         if self.given_up.load(Ordering::Relaxed) {
             return Err(LinkError::GivenUp);
@@ -118,7 +118,7 @@ impl NodeStream {
         Ok(())
     }
 
-    /// Passes the data set on as it comes.
+    /// Streams the snapshot to `take`.
     pub(super) fn payload(
         &mut self,
         framing: Framing,
@@ -133,7 +133,7 @@ impl NodeStream {
             match progress {
                 PayloadProgress::Done { rest } => {
                     self.received.drain(..rest);
-                    // Some nodes go on only when they hear that it has arrived.
+                    // Some nodes only start streaming once the snapshot is acknowledged.
                     return Ok(self.acknowledge()?);
                 }
                 PayloadProgress::More => self.received.clear(),
@@ -142,14 +142,14 @@ impl NodeStream {
         }
     }
 
-    /// Keeps the link alive for a moment, without taking anything.
+    /// Keeps the link alive for one poll interval without reading.
     pub(super) fn wait(&mut self) -> Result<(), LinkError> {
         std::thread::sleep(MOMENT);
         self.heard = Instant::now();
         if self.acked.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
     }
 
-    /// The stream as it comes; nothing, if nothing has come within a moment.
+    /// Returns the next bytes of the stream; empty if none arrive within one poll interval.
     pub(super) fn stream(&mut self) -> Result<Vec<u8>, LinkError> {
         if self.acked.elapsed() >= ACK_PERIOD {
             self.acknowledge()?;
@@ -160,7 +160,7 @@ impl NodeStream {
         Ok(std::mem::take(&mut self.received))
     }
 
-    /// Says that we are there. Not how far we are: nobody may count on us for a copy (`WAIT`).
+    /// Sends a heartbeat. The offset is always 0 so that `WAIT` never counts this link as a copy.
     fn acknowledge(&mut self) -> Result<(), LinkError> {
         self.acked = Instant::now();
         Ok(self.stream.write_all(b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n")?)

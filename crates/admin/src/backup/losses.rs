@@ -1,4 +1,4 @@
-//! Seconds in which much was removed at once: whoever restores a backup wants the state before one of them.
+//! Detects mass deletions, since an operator usually wants to restore to the second before one.
 
 use std::collections::BTreeMap;
 
@@ -8,43 +8,44 @@ use slotward_replication::Unit;
 
 use super::manifest::Increment;
 
-/// Fewer keys in a second are everyday work.
+/// Minimum number of keys deleted in one second to count as a mass deletion.
 const KEYS_MIN: u64 = 1000;
-/// So is what is not this many times as much as usual: keys that end or are evicted are removed all the time.
+/// Factor by which deletions must exceed the baseline: expiry and eviction delete keys all the
+/// time.
 const TIMES_USUAL: u64 = 8;
-/// Of one increment, a shard's manifest lists no more than this.
+/// Maximum number of entries per shard and increment.
 const LISTED_MAX: usize = 20;
-/// Commands that empty databases, or exchange them.
+/// Commands that flush or swap databases.
 const WHOLE: &[&str] = &["flushall", "flushdb", "swapdb"];
 
-/// Something that removed much.
+/// A mass deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Loss {
-    /// The second of the calendar in which it was. A restore to it has everything from before.
+    /// Unix time in seconds. A restore to this second yields the state before the deletion.
     pub(super) second: i64,
     /// The command.
     pub(super) command: String,
-    /// How many keys it named, if it did.
+    /// The number of keys in the arguments, if any.
     pub(super) keys: u64,
 }
 
-/// Looks for them in a shard's stream.
+/// Detects mass deletions in a shard's stream.
 #[derive(Debug)]
 pub(super) struct Lookout {
     second: i64,
-    /// Keys that were removed one by one in this second, and in one as usual.
+    /// Keys deleted individually in the current second. `baseline` is the moving average.
     removed: u64,
     usual: u64,
     found: Vec<Loss>,
 }
 
 impl Lookout {
-    /// The stream begins in this second.
+    /// Creates a detector for a stream that starts in `second`.
     pub(super) fn new(second: i64) -> Lookout {
         Lookout { second, removed: 0, usual: 0, found: Vec::new() }
     }
 
-    /// Looks at what comes next. A mark of time comes before the first command of its second.
+    /// Processes the next unit. A time mark precedes the first command of its second.
     pub(super) fn see(&mut self, unit: &Unit<'_>) {
         if let Some(second) = unit.second {
             self.end_second(second);
@@ -79,13 +80,13 @@ impl Lookout {
         }
     }
 
-    /// What was found since this was last asked.
+    /// Returns the deletions detected since the last call.
     pub(super) fn take(&mut self) -> Vec<Loss> {
         std::mem::take(&mut self.found)
     }
 }
 
-/// What these increments tell, a line for each second and command, oldest first.
+/// Formats the increments' mass deletions, one line per second and command, oldest first.
 pub(super) fn list(increments: &[Increment]) -> Vec<String> {
     let mut by_second: BTreeMap<(i64, &str), (usize, u64)> = BTreeMap::new();
     let stretches = increments.iter().flat_map(|increment| &increment.shards);
@@ -153,7 +154,7 @@ mod tests {
         let (many, few) = (delete(600), delete(400));
         let lines = ["PING 5", &many, &many, "PING 6", &few, &few, "PING 7"];
         assert_eq!(seen(&lines), [loss(5, "DEL", 1200)]);
-        // A cache whose keys end all the time.
+        // A cache whose keys expire constantly.
         let mut lines = Vec::new();
         let marks: Vec<String> = (0..60).map(|second| format!("PING {second}")).collect();
         marks.iter().for_each(|mark| lines.extend([mark.as_str(), &many, &many]));

@@ -1,4 +1,4 @@
-//! The documents that describe a backup. docs/backup.md lists its files.
+//! The documents that describe a backup. docs/operate/backup.md lists its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,26 +18,26 @@ pub(super) const FORMAT: u32 = 2;
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const HEAD: &str = "head.json";
 
-/// A whole cluster at one moment.
+/// Describes a point-in-time backup of a whole cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) format: u32,
-    /// The version that took it.
+    /// The Slotward version that took the backup.
     pub(super) slotward: String,
-    /// What the nodes say of their version.
+    /// The version reported by the nodes.
     pub(super) server: String,
-    /// The moment, by the clock of who took it.
+    /// Time of the cut, by the backup client's clock.
     pub(super) at: Timestamp,
-    /// For how long writes were held back.
+    /// Duration of the write pause.
     pub(super) held_ms: u64,
-    /// Whether the nodes shared slots.
+    /// Whether cluster mode was enabled.
     pub(super) is_cluster: bool,
     /// The shards, in the order of their slots.
     pub(super) shards: Vec<ShardCopy>,
     /// The functions, in format 1.
     #[serde(default, skip_serializing)]
     pub(super) functions: Option<FileSeal>,
-    /// What the cluster holds besides keys, as far as it could be read.
+    /// The cluster's non-key state, as far as it could be read.
     #[serde(default)]
     pub(super) state: BTreeMap<Kind, FileSeal>,
     /// Whether there is a [`Head`].
@@ -47,49 +47,49 @@ pub(super) struct Manifest {
     pub(super) checksum: String,
 }
 
-/// A shard at that moment.
+/// One shard at the cut.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShardCopy {
-    /// Its slots, as first and last.
+    /// Inclusive slot ranges.
     pub(super) slots: Vec<(u16, u16)>,
     /// Slots that it imports key by key. Unknown in format 1.
     #[serde(default = "SlotRanges::full")]
     pub(super) importing: SlotRanges,
-    /// Its master.
+    /// The master's address.
     pub(super) master: String,
-    /// The node that gave the data.
+    /// The node the data was copied from.
     pub(super) source: String,
-    /// The id of its history.
+    /// The replication ID.
     pub(super) history: String,
-    /// The data set…
+    /// The base snapshot.
     pub(super) base: FileSeal,
-    /// …which has so many bytes of the history…
+    /// The snapshot's replication offset.
     pub(super) base_offset: u64,
-    /// …and the database that the history is in there, if it does not select one next.
+    /// The database selected at `base_offset`, unless the log selects one next.
     pub(super) database: Option<u16>,
-    /// What followed, if anything.
+    /// The log from the snapshot to the cut, if any.
     pub(super) log: Option<FileSeal>,
-    /// The offset at the moment of the backup.
+    /// The replication offset at the cut.
     pub(super) offset: u64,
-    /// The master's clock there, in milliseconds.
+    /// The master's clock at the cut, in milliseconds.
     pub(super) clock_ms: i64,
 }
 
-/// What followed a backup, or the increment before.
+/// The changes since the base backup or the previous increment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Increment {
     pub(super) format: u32,
-    /// It ends, in each shard, where this second of the calendar begins.
+    /// Unix time in seconds. In each shard, the increment ends where this second begins.
     pub(super) until: i64,
     /// The shards, in the order of the backup.
     pub(super) shards: Vec<Stretch>,
     /// The functions at its end, if they have changed, in format 1.
     #[serde(default, skip_serializing)]
     pub(super) functions: Option<FileSeal>,
-    /// Changes of what the cluster holds besides keys, in order.
+    /// Changes to non-key state, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) changes: Vec<Change>,
-    /// The checksum of the increment before, or of the manifest.
+    /// The checksum of the previous increment, or of the manifest.
     #[serde(default)]
     pub(super) previous: String,
 }
@@ -103,7 +103,7 @@ pub(super) struct Change {
     pub(super) file: FileSeal,
 }
 
-/// The last increment. Without it, a chain that has lost its end would look complete.
+/// Points to the last increment. Without it, a truncated chain would look complete.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) number: u32,
@@ -112,14 +112,14 @@ pub(super) struct Head {
     pub(super) next_at: Option<i64>,
 }
 
-/// A stretch of a shard's history.
+/// A segment of a shard's replication log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stretch {
-    /// Where it begins…
+    /// Start offset.
     pub(super) from: u64,
-    /// …and ends.
+    /// End offset.
     pub(super) to: u64,
-    /// Its bytes, if there are any.
+    /// The log file, if any.
     pub(super) log: Option<FileSeal>,
     /// The second in which it begins.
     #[serde(default)]
@@ -127,7 +127,7 @@ pub(super) struct Stretch {
     /// Changes of the shard's slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) claims: Vec<Claim>,
-    /// What removed much at once.
+    /// Mass deletions in this segment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) losses: Vec<Loss>,
 }
@@ -137,21 +137,21 @@ pub(super) fn increment_name(number: u32) -> String {
     format!("{number:06}.json")
 }
 
-/// The name of a shard's file, counted from 1; in an increment or in the backup itself.
+/// Returns a shard's file name in an increment or in the base backup. Shards are numbered from 1.
 pub(super) fn shard_file(number: Option<u32>, index: usize, kind: &str) -> String {
     let number = number.map(|number| format!("{number:06}-")).unwrap_or_default();
     format!("{number}shard-{}.{kind}", index + 1)
 }
 
-/// A file that a manifest names lies beside it, whatever the manifest says.
+/// Rejects file names that could point outside the manifest's directory.
 fn check_file(seal: &FileSeal) -> anyhow::Result<()> {
     let is_plain = !seal.name.contains(['/', '\\']) && !seal.name.starts_with('.');
-    ensure!(is_plain && !seal.name.is_empty(), "'{}' is no name of a file", seal.name);
+    ensure!(is_plain && !seal.name.is_empty(), "'{}' is not a valid file name", seal.name);
     Ok(())
 }
 
 impl Manifest {
-    /// The backup in this folder, if there is one.
+    /// Reads the manifest in this directory, if there is one.
     pub(super) fn read(archive: Archive<'_>) -> anyhow::Result<Option<Manifest>> {
         let Some((manifest, checksum)) = archive.read_json::<Manifest>(MANIFEST)? else {
             return Ok(None);
@@ -171,8 +171,14 @@ impl Manifest {
         let mut owned = BTreeSet::new();
         for shard in &self.shards {
             for (first, last) in &shard.slots {
-                ensure!(first <= last && *last < Slot::COUNT, "{first}-{last} are no slots");
-                ensure!((*first..=*last).all(|slot| owned.insert(slot)), "slots are there twice");
+                ensure!(
+                    first <= last && *last < Slot::COUNT,
+                    "{first}-{last} is not a valid slot range"
+                );
+                ensure!(
+                    (*first..=*last).all(|slot| owned.insert(slot)),
+                    "slots are assigned twice"
+                );
             }
             ensure!(shard.base_offset <= shard.offset, "a shard ends before it begins");
         }
@@ -180,7 +186,7 @@ impl Manifest {
         self.files().try_for_each(check_file)
     }
 
-    /// All files that it names.
+    /// All referenced files.
     pub(super) fn files(&self) -> impl Iterator<Item = &FileSeal> {
         let shards = self.shards.iter();
         shards
@@ -190,7 +196,7 @@ impl Manifest {
             .chain(self.state.values())
     }
 
-    /// The first second to which what follows can be restored.
+    /// The earliest second available for point-in-time restore.
     pub(super) fn first_second(&self) -> i64 {
         let clocks = self.shards.iter().map(|shard| shard.clock_ms);
         clocks.max().unwrap_or_default().div_euclid(1000) + 1
@@ -198,7 +204,7 @@ impl Manifest {
 }
 
 impl Increment {
-    /// All files that it names.
+    /// All referenced files.
     pub(super) fn files(&self) -> impl Iterator<Item = &FileSeal> {
         self.shards
             .iter()
@@ -207,18 +213,18 @@ impl Increment {
             .chain(self.changes.iter().map(|change| &change.file))
     }
 
-    /// Whether it continues shards that end at these offsets.
+    /// Checks that this increment continues shards that end at these offsets.
     pub(super) fn check(&self, ends: &[u64]) -> anyhow::Result<()> {
         ensure!(
             (1..=FORMAT).contains(&self.format),
             "its format is {}, and this version reads up to {FORMAT}",
             self.format
         );
-        ensure!(self.shards.len() == ends.len(), "it is of another cluster");
+        ensure!(self.shards.len() == ends.len(), "it belongs to another cluster");
         for (shard, end) in self.shards.iter().zip(ends) {
             ensure!(
                 shard.from == *end && shard.from <= shard.to,
-                "it does not begin where what was before it ends"
+                "it does not start where its predecessor ends"
             );
         }
         self.files().try_for_each(check_file)

@@ -1,8 +1,8 @@
-//! `slotward backup` and `slotward restore`: the data of a whole cluster, kept elsewhere.
+//! `slotward backup` and `slotward restore`: cluster-wide backups to external storage.
 //!
-//! Works from outside, as replicas and clients do: nothing on the nodes' disks is needed. What a backup
-//! promises is in docs/backup.md, what it consists of in [`manifest`], the moment that its shards share in
-//! [`cut`].
+//! Uses only the replication and client protocols, so it needs no access to the nodes' disks. See
+//! docs/operate/backup.md for the guarantees, [`manifest`] for the format, and [`cut`] for cross-shard
+//! consistency.
 
 mod archive;
 mod catalog;
@@ -39,7 +39,7 @@ pub(crate) use take::Options;
 
 use crate::access::Access;
 
-/// As large as a node's own limit for what it sends.
+/// Matches the node's own limits on the stream it sends.
 const STREAM_LIMITS: StreamLimits =
     StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: false };
 
@@ -53,7 +53,7 @@ pub(crate) fn restore(access: &Access, options: &RestoreOptions) -> ExitCode {
     exit(restore::run(access, options))
 }
 
-/// Up to which second of the calendar the newest backup in this store reaches, if there is one.
+/// Returns the latest Unix second covered by any backup in this store.
 pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Option<i64>> {
     let (store, keys, mut newest) =
         (&*store::open(store, options)?, &encryption::Keys::default(), None);
@@ -74,7 +74,7 @@ fn warn(text: &str) {
     let _unheard = writeln!(std::io::stderr(), "Warning: {text}");
 }
 
-/// Prints progress. A closed output does not end a backup.
+/// Prints progress. A closed stdout does not abort a backup.
 fn report(line: &str) {
     let _unheard = crate::cluster::say(line);
 }
@@ -95,7 +95,7 @@ fn exit(outcome: anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody can be told if that fails, too.
+            // There is nowhere to report a failure to write to stderr.
             let _unheard = writeln!(std::io::stderr(), "Error: {error:#}");
             ExitCode::FAILURE
         }

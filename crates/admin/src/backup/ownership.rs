@@ -1,4 +1,4 @@
-//! Whose keys count while a slot moves.
+//! Decides which shard's keys are authoritative during a slot move.
 //!
 //! During a move two shards hold a slot's keys, and each is cut by its own clock. A slot comes from the shard that
 //! claims it at its cut, by the newer topology if two do. If none does, it comes from its last owner, at the offset
@@ -9,7 +9,7 @@ use slotward_replication::Unit;
 use slotward_topology::SlotRanges;
 use slotward_topology::cluster_nodes;
 
-/// A shard's slots from an offset of its log on.
+/// The slots that a shard owns, starting at a log offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) offset: u64,
@@ -18,7 +18,7 @@ pub(super) struct Claim {
     /// The topology's version.
     pub(super) version: u64,
     pub(super) owned: SlotRanges,
-    /// Slots that arrive key by key.
+    /// Slots being imported key by key.
     pub(super) importing: SlotRanges,
 }
 
@@ -62,11 +62,11 @@ pub(super) struct Part {
     /// Where its log ends, if that is before the time of the restore.
     pub(super) end: Option<u64>,
     pub(super) owned: SlotRanges,
-    /// Keys of these slots count unless their owner has them, too.
+    /// Keys in these slots are restored unless the slot's owner also has them.
     pub(super) importing: SlotRanges,
 }
 
-/// Assigns each slot to one part, given each shard's claims up to its cut.
+/// Assigns each slot to one source, given each shard's claims up to its cut.
 pub(super) fn parts(claims: &[Vec<Claim>]) -> Vec<Part> {
     let mut candidates = Vec::new();
     for (shard, claims) in claims.iter().enumerate() {

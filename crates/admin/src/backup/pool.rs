@@ -40,7 +40,10 @@ impl<'a> Pool<'a> {
     /// The topology, with masters that have no slots, from the first node that knows a master for every slot.
     pub(super) fn topology(&mut self) -> anyhow::Result<Topology> {
         let (mut candidates, mut failures) = (self.access.candidates(), Vec::new());
-        ensure!(!candidates.is_empty(), "which cluster? --cluster HOST:PORT names a node of it");
+        ensure!(
+            !candidates.is_empty(),
+            "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
+        );
         candidates.sort_by_key(|address| !self.clients.contains_key(address));
         for address in candidates {
             match self.topology_at(address) {
@@ -68,7 +71,7 @@ impl<'a> Pool<'a> {
         Ok(topology)
     }
 
-    /// Has the nodes show the time of the last backup. Returns a refusal for lack of rights, if there was one.
+    /// Reports the time of the last backup to the nodes. Returns the `NOPERM` error, if any.
     pub(super) fn announce(&mut self, topology: &Topology, second: i64) -> Option<String> {
         let mut refusal = None;
         for node in nodes(topology) {

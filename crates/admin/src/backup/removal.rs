@@ -1,7 +1,7 @@
 //! Every deletion from a store.
 //!
-//! **Invariant:** a file is deleted only if it has the name of a backup's file, and its folder has our manifest or our
-//! [`Marker`]. An error of the store is never taken as proof that something is absent.
+//! **Invariant:** a file is deleted only if it is named like a backup file and its directory has
+//! our manifest or our [`Marker`]. A store error is never taken as proof that something is absent.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use super::manifest::{MANIFEST, Manifest};
 use super::store::Kept;
 
 pub(super) const MARKER: &str = "incomplete.json";
-/// Time for another run that has found the same name free to write its marker.
+/// Time allowed for a concurrent run that chose the same name to write its marker.
 const RACE_WINDOW: Duration = Duration::from_millis(50);
 
-/// Says that a folder is a backup that is being written or removed.
+/// Marks a directory as a backup that is being written or removed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Marker {
     slotward: String,
@@ -36,9 +36,9 @@ fn mark(archive: Archive<'_>) -> anyhow::Result<Marker> {
     Ok(marker)
 }
 
-/// Takes an unused folder for a new backup.
+/// Reserves an unused directory for a new backup.
 pub(super) fn reserve(archive: Archive<'_>, place: &str) -> anyhow::Result<()> {
-    let taken = format!("there is something called {} in {place} already", archive.name);
+    let taken = format!("{} already exists in {place}", archive.name);
     ensure!(Listing::of(archive)?.0.is_empty(), taken);
     let own = mark(archive)?;
     std::thread::sleep(RACE_WINDOW);
@@ -50,12 +50,12 @@ pub(super) fn reserve(archive: Archive<'_>, place: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The manifest is written. A marker that cannot be removed is harmless beside it.
+/// Removes the marker once the manifest is written. A stale marker next to a manifest is harmless.
 pub(super) fn unmark(archive: Archive<'_>) {
     let _harmless = archive.store.remove(&archive.path(MARKER));
 }
 
-/// Files that are proved to be left over.
+/// Files proven to be leftovers.
 #[derive(Default)]
 pub(super) struct Leftovers(Vec<Kept>);
 

@@ -1,4 +1,4 @@
-//! One shard of a backup: its data set, what follows it up to the moment, and then what follows that.
+//! Backs up one shard: its snapshot, its log up to the cut and, with `--follow`, the log after it.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -20,31 +20,31 @@ use super::ownership::Claim;
 use super::trial::Trial;
 use crate::access::{Access, Shard};
 
-/// The moment comes soon after the last shard has begun. What arrives until then waits in memory, up to
-/// this; more waits at the node.
+/// Maximum number of log bytes buffered while waiting for the cut, which is taken soon after the
+/// last shard starts. Any excess waits on the node.
 const AHEAD_BYTES: usize = 64 << 20;
-/// What a data set says of itself stands at its beginning.
+/// Size of the snapshot prefix that is searched for AUX fields.
 const HEAD_BYTES: usize = 4 << 10;
 
-/// What a shard's thread reports until the backup is complete.
+/// Progress reports from a shard's thread until the backup is complete.
 pub(super) enum Report {
-    /// The node has begun to send its data set, which is the state at some offset.
+    /// The node has started sending a snapshot taken at some offset.
     Begun,
-    /// The shard is kept as it was at the moment.
+    /// The shard is stored up to the cut.
     Copied(Box<ShardCopy>),
     Failed(anyhow::Error),
 }
 
-/// What the thread is told.
+/// The cut, as sent to a shard's thread.
 pub(super) struct Order {
-    /// The shard's offset at the moment.
+    /// The shard's position at the cut.
     pub(super) point: Point,
     pub(super) claim: Claim,
-    /// Where its log goes from there on, with `--follow`.
+    /// Destination of the log after the cut, with `--follow`.
     pub(super) queue: Option<Arc<Queue>>,
 }
 
-/// What the thread works with.
+/// The state of a shard's copy thread.
 pub(super) struct Copier<'c> {
     pub(super) access: &'c Access,
     pub(super) archive: Archive<'c>,
@@ -57,7 +57,7 @@ pub(super) struct Copier<'c> {
 }
 
 impl Copier<'_> {
-    /// Runs to the end, and says how that came.
+    /// Runs to completion and reports any failure.
     pub(super) fn run(mut self) {
         if let Err(error) = self.copy() {
             self.tell(Report::Failed(error));
@@ -65,7 +65,7 @@ impl Copier<'_> {
     }
 
     fn tell(&self, report: Report) {
-        // Nobody listens any more if all is given up.
+        // The receiver is gone if the backup was cancelled.
         let _unheard = self.reports.send((self.index, report));
     }
 
@@ -73,7 +73,8 @@ impl Copier<'_> {
         self.archive.create(&shard_file(None, self.index, kind), bytes)
     }
 
-    /// How long a node's data set may become: it seldom takes more than in memory.
+    /// Estimates an upper bound of the snapshot's size, which rarely exceeds the node's memory
+    /// usage.
     fn expected(&self, source: &str, framing: &Framing) -> u64 {
         if let Framing::Length(bytes) = framing {
             return *bytes;
@@ -87,13 +88,13 @@ impl Copier<'_> {
         let source = self.access.best_source(self.shard);
         let (mut link, granted) = NodeStream::open(self.access, &source, None, &self.given_up)?;
         let Granted::Full { id, offset, framing } = granted else {
-            bail!("{source} does not send its data set");
+            bail!("{source} did not grant a full sync");
         };
         self.tell(Report::Begun);
         if let Framing::Length(bytes) = framing {
             self.bar.set_length(bytes);
         }
-        // Our own nodes have nothing that we do not know.
+        // Slotward nodes cannot contain unsupported types.
         let info = self.access.connect(&source)?.text(&["INFO", "server"])?;
         let is_ours = field(&info, "slotward_version").is_some();
         let mut trial = if is_ours { None } else { Some(Trial::begin()?) };
@@ -138,7 +139,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Waits for the order, without leaving the node alone.
+    /// Waits for the cut while keeping the link alive.
     fn order(&self, link: &mut NodeStream, ahead: &mut Vec<u8>) -> anyhow::Result<Order> {
         loop {
             match self.orders.try_recv() {
@@ -152,7 +153,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Keeps so many bytes of the stream. What came after them remains in `ahead`.
+    /// Stores the next `bytes` bytes of the stream. Any excess remains in `ahead`.
     fn up_to(
         &self,
         bytes: usize,
@@ -177,7 +178,7 @@ impl Copier<'_> {
     }
 }
 
-/// The database that the stream is in after a data set, if it says so.
+/// Returns the stream's selected database after the snapshot, if the snapshot records it.
 fn database_of(head: &[u8]) -> Option<u16> {
     let limits = EncodingLimits::default();
     let mut reader = Reader::new(head, &limits, ReadLimits::default());

@@ -1,4 +1,4 @@
-//! What a cluster holds besides keys.
+//! A cluster's non-key state: functions, indexes, users and settings.
 //!
 //! [`Kind::of`] matches on every kind of the sentinels' log, so a new one does not compile until it is handled here.
 
@@ -35,7 +35,7 @@ impl Kind {
             CommonKind::Indexes => Some(Kind::Indexes),
             CommonKind::Users => Some(Kind::Users),
             CommonKind::Settings => Some(Kind::Settings),
-            // They make a process a member. The target of a restore keeps its own.
+            // Auth keys grant cluster membership, so the restore target keeps its own.
             CommonKind::AuthKeys => None,
         }
     }
@@ -66,7 +66,7 @@ impl Kind {
         archive.put(&format!("{prefix}{}", self.file()), content, self == Kind::Users)
     }
 
-    /// Reads the content of its file from a node.
+    /// Fetches this kind's file contents from a node.
     pub(super) fn fetch(self, client: &mut Client) -> Result<Vec<u8>, ClientError> {
         let commands: Vec<Words> = match self {
             Kind::Functions => {
@@ -91,7 +91,8 @@ impl Kind {
         Ok(content)
     }
 
-    /// The commands of its file. A file cannot make a restore send any others than these.
+    /// Parses this kind's file. Only allowlisted commands are accepted, so a file cannot make a
+    /// restore send arbitrary ones.
     pub(super) fn commands(self, content: &[u8]) -> anyhow::Result<Vec<Words>> {
         let mut parser = StreamParser::new(ReplOffset(0), 0, super::STREAM_LIMITS);
         parser.feed(content);
@@ -113,7 +114,7 @@ impl Kind {
                     ) | (Kind::Users, [b"ACL", b"SETUSER", _, ..])
                         | (Kind::Settings, [b"CONFIG", b"SET", _, _])
                 );
-                ensure!(is_expected, "{} has a command that does not belong there", self.file());
+                ensure!(is_expected, "{} contains an unexpected command", self.file());
                 commands.push(args.iter().map(<[u8]>::to_vec).collect());
             }
         }
@@ -147,7 +148,7 @@ pub(super) fn fetch_all(
 ) -> anyhow::Result<State> {
     let mut state = State::new();
     for kind in Kind::all() {
-        // Outside a cluster of ours, indexes are part of the snapshot and the log.
+        // Outside a Slotward cluster, indexes are part of the snapshot and the log.
         if kind == Kind::Indexes && !(is_cluster && is_slotward)
             || kind == Kind::Settings && !is_slotward
         {

@@ -1,4 +1,4 @@
-//! `slotward backup`: one moment of a whole cluster, and with `--follow` what comes after it.
+//! `slotward backup`: a point-in-time backup of a whole cluster, continuous with `--follow`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use crate::access::{Access, Topology};
 use crate::client::ClientError;
 use crate::stop;
 
-/// A failover while it is taken has the backup begin anew, so often.
+/// Maximum number of attempts. A failover during a backup restarts it.
 const ATTEMPTS: u32 = 3;
 /// The longest wait before `--follow` tries a new backup.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -38,25 +38,27 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The options of `backup`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
-    /// Where to: a folder, or s3://BUCKET/PREFIX (keys: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY)
+    /// Destination: a directory, or s3://BUCKET/PREFIX (credentials: AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY)
     store: String,
-    /// The backup's name; without it, the present time
+    /// Backup name; defaults to the current time
     #[arg(long)]
     name: Option<String>,
-    /// Go on with what follows, until interrupted: it can be restored to any second then
+    /// Keep backing up writes until interrupted, for point-in-time restore to any second
     #[arg(long)]
     follow: bool,
-    /// How much may be lost with the cluster: what follows is in the store after so many seconds
+    /// Interval between uploads of increments; bounds the data loss if the cluster is lost
     #[arg(long, default_value_t = 10, value_name = "SECONDS", requires = "follow",
           value_parser = clap::value_parser!(u32).range(1..=86_400))]
     every: u32,
-    /// Remove older backups when this one is whole: how many stay (7), or for how long (36h, 14d, 8w)
+    /// Remove older backups once this one is complete; keep a count (7) or a duration (36h, 14d,
+    /// 8w)
     #[arg(long, value_name = "COUNT|TIME")]
     keep: Option<Keep>,
     /// Only list the backups that --keep would remove; take none
     #[arg(long, requires = "keep")]
     dry_run: bool,
-    /// Encrypt for this public key of age (age1…); may be repeated
+    /// Encrypt to this age public key (age1…); may be repeated
     #[arg(long, value_name = "KEY")]
     recipient: Vec<String>,
     /// Read the user's password from this file, at each login
@@ -66,7 +68,7 @@ pub(crate) struct Options {
     store_options: StoreOptions,
 }
 
-/// How far an attempt has come.
+/// The progress of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Preparing,
@@ -76,7 +78,7 @@ enum Phase {
     Complete,
 }
 
-/// Takes a backup. With `--follow`, takes another one whenever the chain of increments cannot go on.
+/// Takes a backup. With `--follow`, takes a new one whenever the chain of increments breaks.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     stop::listen_with_timeout(std::time::Duration::from_secs(75))?;
     let access = &access.with_password_file(options.pass_file.as_deref())?;
@@ -93,7 +95,8 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     }
     let (mut attempts, mut has_followed, mut backoff) = (0, false, Duration::ZERO);
     loop {
-        // A restarting master would push all good backups out of a count within minutes.
+        // With count-based retention, a crash-looping master would displace all good backups within
+        // minutes.
         let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Keep::For(_)));
         let archive = Archive { store, name: &name, keys };
         let (mut attempt, begun) =
@@ -119,7 +122,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     }
 }
 
-/// A backup under way.
+/// A backup in progress.
 struct Attempt<'a> {
     access: &'a Access,
     options: &'a Options,
@@ -143,7 +146,7 @@ impl<'a> Attempt<'a> {
             Phase::Committing => {
                 format!("backup {name} may be incomplete, which `slotward check backup` shows")
             }
-            Phase::Complete => format!("backup {name} is whole, but following it ended"),
+            Phase::Complete => format!("backup {name} is complete, but following it ended"),
         })
     }
 
@@ -165,8 +168,8 @@ impl<'a> Attempt<'a> {
         let server = self.server_of(&topology.shards[0].master)?;
         ensure!(
             !self.options.follow || server.starts_with("slotward"),
-            "--follow needs nodes of Slotward, which mark the time in their logs. Of these servers a backup of one \
-             moment can be taken: leave --follow out"
+            "--follow needs Slotward nodes, which write time marks to their logs. For a one-time \
+             backup of these servers, leave --follow out"
         );
         removal::reserve(self.archive, &self.options.store)?;
         self.phase = Phase::Copying;
@@ -209,7 +212,7 @@ impl<'a> Attempt<'a> {
         let masters: Vec<&str> =
             topology.shards.iter().map(|shard| shard.master.as_str()).collect();
         let mut pool = Pool::new(self.access);
-        // A master keeps a log once it has a reader. Each second after the moment needs its mark.
+        // A master keeps a log once it has a reader. Every second after the cut needs a time mark.
         for master in masters.iter().filter(|_| self.options.follow) {
             pool.with(master, request_marks)?;
         }
@@ -236,7 +239,7 @@ impl<'a> Attempt<'a> {
         for (order, (point, claim)) in
             copiers.orders.iter().zip(cut.points.into_iter().zip(cut.claims))
         {
-            // A thread that has ended reports why.
+            // A thread that has exited reports its own error.
             let _ended = order.send(Order { point, claim, queue: queue.clone() });
         }
         let mut manifest = Manifest {
@@ -289,7 +292,7 @@ impl<'a> Attempt<'a> {
         let bytes: u64 = manifest.files().map(|file| file.bytes).sum();
         let from_replicas = manifest.shards.iter().filter(|shard| shard.source != shard.master);
         report(&format!(
-            "Backup {}: all that was answered before {:.3}, {} shards ({} of them from replicas), {} MB; \
+            "Backup {}: all writes acknowledged before {:.3}, {} shards ({} of them from replicas), {} MB; \
              writes waited for {} ms.",
             self.archive.name,
             manifest.at,
@@ -311,7 +314,7 @@ fn bar(index: usize) -> ProgressBar {
     bar
 }
 
-/// The threads that copy the shards. They end when this is dropped.
+/// The threads that copy the shards. Dropping this cancels them.
 struct Copiers {
     reports: Receiver<(usize, Report)>,
     orders: Vec<Sender<Order>>,
@@ -319,7 +322,7 @@ struct Copiers {
 }
 
 impl Copiers {
-    /// Waits for one report of each shard.
+    /// Waits for one report from each shard.
     fn gather<T>(&self, pick: impl Fn(Report) -> Option<T>) -> anyhow::Result<Vec<T>> {
         let mut found = BTreeMap::new();
         while found.len() < self.orders.len() {

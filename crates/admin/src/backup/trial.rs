@@ -1,6 +1,7 @@
-//! Reading the data set of another server while it is copied.
+//! Validates a non-Slotward server's snapshot while it is copied.
 //!
-//! It may hold what no node of ours can keep, such as values of modules. At the restore it would be too late.
+//! It may contain data that Slotward cannot load, such as module values. Finding out at restore
+//! time would be too late.
 
 use std::io::{self, BufReader, PipeWriter, Read, Write};
 use std::thread::{self, JoinHandle};
@@ -9,9 +10,9 @@ use anyhow::{Context, anyhow};
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
-/// A data set that is being read.
+/// Parses a snapshot on a background thread.
 pub(super) struct Trial {
-    /// Where the reading thread gets it from, until it has seen enough.
+    /// Feeds the parser thread until it exits.
     pipe: Option<PipeWriter>,
     thread: JoinHandle<anyhow::Result<()>>,
 }
@@ -24,15 +25,15 @@ impl Trial {
         Ok(Trial { pipe: Some(pipe), thread })
     }
 
-    /// Reads on.
+    /// Passes more bytes to the parser.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         if self.pipe.as_mut().is_some_and(|pipe| pipe.write_all(bytes).is_err()) {
-            // The thread has ended, and tells why.
+            // The thread has exited; `finish` returns its result.
             self.pipe = None;
         }
     }
 
-    /// Whether the whole data set can be restored.
+    /// Fails unless the whole snapshot can be restored.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
         self.pipe = None;
         let read = self.thread.join().map_err(|_| anyhow!("the thread that reads it panicked"))?;

@@ -10,7 +10,7 @@ use slotward_persistence::Disk;
 use slotward_persistence::aof::{Checked, Manifest, Verdict, check, cut};
 use slotward_system::Folder;
 
-/// Where a node keeps its log if it was not told otherwise.
+/// The default AOF directory.
 const FOLDER: &str = "appendonlydir";
 
 /// The default of the setting `databases`.
@@ -18,12 +18,12 @@ const DATABASES: u64 = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The log's folder, its manifest, or a single file
+    /// The AOF directory, its manifest, or a single file
     path: PathBuf,
-    /// Cut the last file where it is no longer whole; what follows is kept beside it
+    /// Truncate the last file at the first error; the removed tail is saved next to it
     #[arg(long)]
     fix: bool,
-    /// Cut what happened after this second of the calendar (with `aof-timestamp-enabled`); needs --fix
+    /// Truncate everything after this Unix time (with `aof-timestamp-enabled`); needs --fix
     #[arg(long, value_name = "SECONDS", requires = "fix")]
     until: Option<i64>,
     /// Do not execute the commands, which needs as much memory as the data set
@@ -34,16 +34,16 @@ pub(crate) struct Options {
     databases: Option<u64>,
 }
 
-/// The files of a log, in order.
+/// The files of an AOF, in order.
 struct Log {
     disk: Folder,
     folder: PathBuf,
     names: Vec<String>,
-    /// False for an increment alone: its commands need the keys of the files before it.
+    /// False for a lone incremental file, whose commands depend on the preceding files.
     is_complete: bool,
 }
 
-/// Whether the log is whole, afterwards.
+/// Returns whether the AOF is intact, after any fix.
 pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
     let log = find(&options.path)?;
     let mut out = io::stdout().lock();
@@ -61,16 +61,19 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
         if !is_last {
             writeln!(
                 out,
-                "  It is not the last file: without what is missing, those after it mean nothing."
+                "  It is not the last file: the later files are unusable without the missing commands."
             )?;
             return Ok(false);
         }
         if options.fix {
             let kept = cut(&log.disk, name, at)?;
             let bytes = checked.bytes - at;
-            writeln!(out, "  It was cut there. The {bytes} bytes that followed are in {kept}.")?;
+            writeln!(
+                out,
+                "  It was truncated there. The {bytes} bytes that followed are in {kept}."
+            )?;
         } else {
-            writeln!(out, "  --fix cuts the file there, and keeps what follows beside it.")?;
+            writeln!(out, "  --fix truncates the file there and saves the tail next to it.")?;
             whole = false;
         }
     }
@@ -85,13 +88,13 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
         writeln!(out, "A server would not start from this log: {error:#}")?;
         return Ok(false);
     }
-    writeln!(out, "{}", if whole { "The log is whole." } else { "The log is not whole." })?;
+    writeln!(out, "{}", if whole { "The AOF is intact." } else { "The AOF is not intact." })?;
     Ok(whole)
 }
 
-/// Executes the log with the server's own loader.
+/// Replays the AOF with the server's own loader.
 fn replay(log: &Log, databases: u64) -> anyhow::Result<()> {
-    // With save points, a `FLUSHALL` in the log would empty the snapshot in the working folder.
+    // With save points, a `FLUSHALL` in the AOF would empty the snapshot in the working directory.
     let directives = [
         vec!["databases".to_owned(), databases.to_string()],
         vec!["save".to_owned(), String::new()],
@@ -122,10 +125,10 @@ fn describe(checked: &Checked) -> String {
         (keys, commands) => format!("{bytes} bytes, {keys} keys and {commands} commands"),
     };
     let verdict = match verdict {
-        Verdict::Intact => "whole".to_owned(),
+        Verdict::Intact => "intact".to_owned(),
         Verdict::Torn { at } => format!("the command at offset {at} is not complete"),
         Verdict::Damaged { at, why } => format!("damaged at offset {at}: {why}"),
-        Verdict::TooLate { at } => format!("what begins at offset {at} happened later"),
+        Verdict::TooLate { at } => format!("the commands from offset {at} on happened later"),
         Verdict::BadDataSet { why } => format!("the data set cannot be read: {why}"),
     };
     format!("{content}, {verdict}")
@@ -141,10 +144,11 @@ fn find(path: &Path) -> anyhow::Result<Log> {
         return match manifests[..] {
             [only] => of_manifest(&folder, only),
             [] => bail!("there is no manifest in {}", folder.display()),
-            _ => bail!("there are several logs in {}: name a manifest", folder.display()),
+            _ => bail!("there are several logs in {}: specify a manifest", folder.display()),
         };
     }
-    let name = path.file_name().and_then(|name| name.to_str()).context("that names no file")?;
+    let name =
+        path.file_name().and_then(|name| name.to_str()).context("the path has no file name")?;
     let folder = match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),

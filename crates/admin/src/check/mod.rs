@@ -1,4 +1,4 @@
-//! `slotward check`: what is in a file that was kept on disk, and what is wrong with it.
+//! `slotward check`: inspects and verifies snapshots, AOFs and backups.
 
 mod aof;
 
@@ -18,21 +18,21 @@ use slotward_rdb::{Event, ReadLimits, Reader};
 use crate::backup;
 use crate::cluster::say;
 
-/// What can be checked.
+/// The subcommands of `check`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// A snapshot: reads it whole, as a node does, and says where it is damaged
+    /// Verify a snapshot by loading it as a node would, and locate any corruption
     Rdb {
         /// The file
         file: PathBuf,
     },
-    /// An append-only log: its folder, its manifest, or a single file
+    /// Verify an AOF: its directory, its manifest, or a single file
     Aof(aof::Options),
-    /// The backups in a store: reads all their files
+    /// Verify the backups in a store by reading all their files
     Backup(backup::CheckOptions),
 }
 
-/// Runs one of them.
+/// Runs a subcommand.
 pub(crate) fn run(command: &Command) -> ExitCode {
     let checked = match command {
         Command::Rdb { file } => rdb(file),
@@ -43,14 +43,14 @@ pub(crate) fn run(command: &Command) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Nobody can be told if that fails, too.
+            // There is nowhere to report a failure to write to stderr.
             let _ = writeln!(std::io::stderr(), "Error: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// What was read.
+/// Statistics of a snapshot's contents.
 #[derive(Default)]
 struct Found {
     by_type: BTreeMap<&'static str, u64>,
@@ -60,13 +60,13 @@ struct Found {
     empty: u64,
     /// Keys whose values only modules can read, by type.
     modules: BTreeMap<String, u64>,
-    /// What else only modules can read, by type.
+    /// Module types that have auxiliary data.
     beside: BTreeSet<String>,
     about: Vec<(String, String)>,
     last_key: Option<Vec<u8>>,
 }
 
-/// Whether the file is whole.
+/// Returns whether the file is intact and loadable.
 fn rdb(path: &Path) -> anyhow::Result<bool> {
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     let bytes = file.metadata().with_context(|| format!("cannot read {}", path.display()))?.len();
@@ -93,12 +93,12 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     say(&found.describe(version))?;
     match outcome {
         Ok(()) if found.modules.is_empty() && found.beside.is_empty() => {
-            say(&format!("{} is whole: {bytes} bytes.", path.display()))?;
+            say(&format!("{} is intact: {bytes} bytes.", path.display()))?;
             Ok(true)
         }
         Ok(()) => {
             say(&format!(
-                "{} is whole: {bytes} bytes. A node does not load it, because of what only modules can read; with \
+                "{} is intact: {bytes} bytes. A node does not load it, because it contains module data; with \
                  `module-data skip` it loads the rest.",
                 path.display()
             ))?;
@@ -158,9 +158,9 @@ impl Found {
         }
         lines.extend(self.by_type.iter().map(|(kind, keys)| format!("{kind:<13} {keys}")));
         for (what, count) in [
-            ("keys that end", self.ending),
+            ("keys with TTL", self.ending),
             ("functions", self.functions),
-            ("empty, passed over", self.empty),
+            ("empty, skipped", self.empty),
         ] {
             lines.extend((count > 0).then(|| format!("{what:<13} {count}")));
         }

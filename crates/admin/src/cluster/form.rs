@@ -1,7 +1,7 @@
-//! Forming a cluster of running nodes: slots, introductions, replicas.
+//! Forms a cluster from running nodes: assigns slots, joins the nodes and attaches replicas.
 //!
-//! Each step first looks at what is there and adds only what is missing, so that it can be
-//! repeated, and goes on where an interrupted one stopped.
+//! Each step inspects the current state and adds only what is missing, so it is idempotent and
+//! resumes an interrupted run.
 
 mod preflight;
 
@@ -25,7 +25,7 @@ use super::status::Source;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// Where a node is reached, by us and by the sentinels.
+/// A node's address, as reachable by this tool and by the sentinels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) host: String,
@@ -51,7 +51,7 @@ impl FromStr for Place {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Place, String> {
-        let bad = || format!("'{text}' is no address of a node (host:port)");
+        let bad = || format!("'{text}' is not a node address (host:port)");
         match host_port::parse(text) {
             Some((host, port @ 1..)) => Ok(Place { host: host.to_owned(), port }),
             _ => Err(bad()),
@@ -59,25 +59,25 @@ impl FromStr for Place {
     }
 }
 
-/// The nodes to form a cluster of, the masters first.
+/// The nodes to form into a cluster, masters first.
 pub(crate) struct Forming<'a> {
     pub(crate) access: &'a Access,
     pub(crate) nodes: &'a [Place],
-    /// Who tells when the cluster is ready.
+    /// The status source that reports when the cluster is ready.
     pub(crate) source: &'a Source,
     pub(crate) masters: usize,
     pub(crate) deadline: Instant,
 }
 
-/// Slots, as first and last.
+/// Inclusive slot ranges.
 type Ranges = Vec<(u16, u16)>;
 
-/// What has to be done to nodes, which go by their addresses, to make a cluster of them.
+/// The remaining steps to form the cluster. Nodes are identified by address.
 #[derive(Debug, Serialize)]
 pub(crate) struct Missing {
-    /// Slots that nobody has.
+    /// Assignments of unowned slots.
     slots: Vec<Assigned>,
-    /// Those that the first does not know.
+    /// Nodes unknown to the first node.
     joining: Vec<String>,
     /// Replicas without a master.
     following: Vec<Following>,
@@ -111,17 +111,17 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Who waits so long is told for whom.
+/// Delay before showing which nodes are being waited for.
 const SAY_AFTER: Duration = Duration::from_secs(3);
 
-/// How many steps [`Forming::run`] reports.
+/// Number of progress steps that [`Forming::run`] reports.
 pub(crate) const STEPS: usize = 4;
 
 impl Forming<'_> {
-    /// Does whatever is missing and waits until every node agrees.
+    /// Runs the remaining steps and waits until every node agrees.
     ///
     /// # Errors
-    /// When a node or the sentinels refuse, or it takes too long.
+    /// Fails if a node or the sentinels refuse, or on timeout.
     pub(crate) fn run(&self, progress: &Progress) -> anyhow::Result<()> {
         self.preflight(false)?;
         progress.waiting("assigning slots");
@@ -148,8 +148,8 @@ impl Forming<'_> {
         Ok(())
     }
 
-    /// Repeats a step when a connection broke in the middle of it: a node that gets another role
-    /// may close connections. Each step begins by looking at what is there.
+    /// Retries an idempotent step after a broken connection: a node may close connections when its
+    /// role changes.
     fn persist(&self, step: impl Fn(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut outcome = Ok(());
         wait_until(self.deadline, || {
@@ -164,10 +164,10 @@ impl Forming<'_> {
         outcome
     }
 
-    /// What [`Forming::run`] would do now.
+    /// Returns the steps that [`Forming::run`] would take now.
     ///
     /// # Errors
-    /// When a node does not answer.
+    /// Fails if a node does not reply.
     pub(crate) fn missing(&self) -> anyhow::Result<Missing> {
         self.check()?;
         let ids = self.ids()?;
@@ -195,7 +195,7 @@ impl Forming<'_> {
         self.nodes.iter().map(|node| self.id(node)).collect()
     }
 
-    /// Slots that no node has, and the index of who gets them.
+    /// Returns the unowned slots with the index of their intended master.
     fn missing_slots(&self) -> anyhow::Result<Vec<(usize, Ranges)>> {
         let taken: BTreeSet<u16> = self
             .nodes
@@ -222,11 +222,12 @@ impl Forming<'_> {
         Ok(())
     }
 
-    /// The keys of a master that has lost its folder, and that nobody else has, do not come back: nobody waits for that.
+    /// Fails fast if a master lost its data directory and no replica has its keys: waiting cannot
+    /// bring them back.
     fn refuse_lost_slots(&self) -> anyhow::Result<()> {
         match lost_master(&self.nodes_by_id()?, &self.all_lines()?) {
             Some(address) => bail!(
-                "{address} has lost its folder, and no replica has the keys of its slots. {LOST_FOLDER}"
+                "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_FOLDER}"
             ),
             None => Ok(()),
         }
@@ -237,7 +238,7 @@ impl Forming<'_> {
         self.nodes.iter().map(|node| Ok((self.id(node)?, node.address()))).collect()
     }
 
-    /// What any of these nodes knows: one that is new knows only itself.
+    /// Merges the views of all nodes, since a new node knows only itself.
     fn all_lines(&self) -> anyhow::Result<Vec<NodeLine>> {
         let mut lines: Vec<NodeLine> = Vec::new();
         for node in self.nodes {
@@ -268,7 +269,7 @@ impl Forming<'_> {
         })
     }
 
-    /// Makes replicas of masters without slots.
+    /// Turns masters without slots into replicas.
     fn attach_replicas(&self) -> anyhow::Result<()> {
         let lines = self.view(&self.nodes[0])?;
         for (index, master) in self.masters_for(&self.ids()?, &lines)? {
@@ -278,7 +279,7 @@ impl Forming<'_> {
         Ok(())
     }
 
-    /// Which of these nodes are masters without slots and replicas, and the masters for them.
+    /// Picks a master for each node that has neither slots nor replicas.
     fn masters_for<'l>(
         &self,
         ids: &[String],
@@ -289,7 +290,7 @@ impl Forming<'_> {
             let Some(line) = lines.iter().find(|line| line.id == *id) else {
                 bail!("{id} is missing in the topology");
             };
-            // A node that has lost its folder takes the place of the one that it was by itself.
+            // A node that lost its data directory automatically replaces its former identity.
             let was_there = lines.iter().any(|old| old.id != *id && old.address == line.address);
             let is_idle = line.is("master") && line.slots.is_empty();
             if is_idle && !was_there && line.replicas(lines).next().is_none() {
@@ -327,8 +328,8 @@ impl Forming<'_> {
         Ok(())
     }
 
-    /// Repeats a command while the answer is that the sentinels are not ready for it: they may
-    /// still be electing a leader.
+    /// Retries a command while the sentinels are not ready for it: they may still be electing a
+    /// leader.
     fn insist(&self, node: &Place, command: &[String]) -> anyhow::Result<()> {
         let words: Vec<&str> = command.iter().map(String::as_str).collect();
         let mut answer = Ok(());
@@ -354,7 +355,7 @@ impl Forming<'_> {
         Ok(client.text(&["CLUSTER", "MYID"])?)
     }
 
-    /// Who owns what, in a form that is equal on nodes that agree.
+    /// A canonical form of slot ownership, equal on nodes that agree.
     fn signature(&self, node: &Place) -> anyhow::Result<String> {
         let lines = self.view(node)?;
         let owning = lines.iter().filter(|line| !line.slots.is_empty());
@@ -370,8 +371,8 @@ impl Forming<'_> {
     }
 }
 
-/// The address of a master with slots whose keys are gone: it, and each of its replicas, is now another node at the same
-/// address. `running` are the addresses of the nodes by their ids.
+/// Returns the address of a slot owner whose keys are lost: it and all its replicas were replaced
+/// by new nodes at the same addresses. `running` maps node IDs to addresses.
 fn lost_master<'l>(running: &BTreeMap<String, String>, lines: &'l [NodeLine]) -> Option<&'l str> {
     let is_gone = |line: &NodeLine| {
         !running.contains_key(&line.id) && running.values().any(|address| *address == line.address)
@@ -382,20 +383,21 @@ fn lost_master<'l>(running: &BTreeMap<String, String>, lines: &'l [NodeLine]) ->
     lost.map(|line| line.address.as_str())
 }
 
-/// Whether an error reply leaves open whether the change was made: whoever looks will see.
+/// Whether an error reply leaves the outcome of a change unknown, so that the state must be read
+/// again.
 pub(super) fn is_uncertain(text: &str) -> bool {
     text.ends_with("the change may still come")
 }
 
-/// Whether an error reply asks to try again.
+/// Whether an error reply is retryable.
 pub(super) fn is_temporary(text: &str) -> bool {
     let code = text.split(' ').next().unwrap_or_default();
     matches!(code, "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOQUORUM" | "BUSY")
-        // A node that has just started answers before its sentinels know it.
+        // A node that has just started replies before its sentinels know it.
         || text.starts_with("ERR Unknown node ")
 }
 
-/// Whether this node says that the cluster works, and if it is a replica, follows its master.
+/// Whether the node reports `cluster_state:ok` and, if it is a replica, its link is up.
 pub(super) fn serves(client: &mut Client) -> Result<bool, ClientError> {
     let works = client.text(&["CLUSTER", "INFO"])?.contains("cluster_state:ok");
     let replication = client.text(&["INFO", "replication"])?;
@@ -404,7 +406,7 @@ pub(super) fn serves(client: &mut Client) -> Result<bool, ClientError> {
     Ok(works && linked)
 }
 
-/// The slots of the master of this index among so many.
+/// Returns the slots of master `index` in an even split across `masters`.
 pub(crate) fn share(index: usize, masters: usize) -> impl Iterator<Item = u16> {
     let slots = usize::from(Slot::COUNT);
     let bound = move |index: usize| u16::try_from(slots * index / masters).unwrap_or(Slot::COUNT);

@@ -1,4 +1,4 @@
-//! `slotward cluster history`: what happened to a cluster, as its sentinels wrote it down.
+//! `slotward cluster history`: the cluster events recorded by the sentinels.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,9 +17,9 @@ use super::status::{SentinelOptions, Source};
 use super::{PATIENCE, say};
 use crate::access::Access;
 
-/// Between two questions of `--follow`.
+/// Poll interval of `--follow`.
 const LOOK: Duration = Duration::from_millis(500);
-/// Events that are farther apart belong to different stories.
+/// Maximum gap between events that are shown as related.
 const STORY: Duration = Duration::from_secs(10);
 
 /// The options of `history`.
@@ -27,21 +27,21 @@ const STORY: Duration = Duration::from_secs(10);
 pub(crate) struct History {
     #[command(flatten)]
     sentinels: SentinelOptions,
-    /// Begin so long ago (90s, 30m, 2h, 7d), or at this time (2026-12-24T18:00:00Z)
+    /// Start this long ago (90s, 30m, 2h, 7d), or at this time (2026-12-24T18:00:00Z)
     #[arg(long, value_name = "TIME")]
     since: Option<Since>,
-    /// Show the last so many events
+    /// Number of most recent events to show
     #[arg(long, value_name = "EVENTS", default_value_t = 200)]
     count: u64,
-    /// Print one JSON array; with --follow, one event a line
+    /// Print one JSON array; with --follow, one event per line
     #[arg(long)]
     json: bool,
-    /// Go on with what happens, until interrupted
+    /// Keep printing new events until interrupted
     #[arg(long)]
     follow: bool,
 }
 
-/// A moment.
+/// The start time from `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Since(Timestamp);
 
@@ -63,7 +63,7 @@ impl FromStr for Since {
         let ago = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(seconds));
         match ago.filter(|_| seconds > 0) {
             None => {
-                bail!("write how long ago (90s, 30m, 2h, 7d), or a time (2026-12-24T18:00:00Z)")
+                bail!("expected a duration (90s, 30m, 2h, 7d) or a time (2026-12-24T18:00:00Z)")
             }
             Some(seconds) => {
                 let at = Timestamp::now().checked_sub(Duration::from_secs(seconds));
@@ -73,7 +73,7 @@ impl FromStr for Since {
     }
 }
 
-/// What is shown of an event.
+/// The displayed fields of an event.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Event {
@@ -84,7 +84,7 @@ struct Event {
     by: Option<String>,
 }
 
-/// Prints the history, and with `--follow` what is added to it.
+/// Prints the history and, with `--follow`, new events.
 pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> {
     let source = options.sentinels.source(access).newest_first(PATIENCE);
     let since = options.since.map_or(0, |Since(at)| at.as_millisecond().max(0));
@@ -94,9 +94,9 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
     }
     let mut printer = Printer { json: options.json, ..Printer::default() };
     if events.is_empty() && !options.json && !options.follow {
-        return say("Nothing has happened that the sentinels would remember.");
+        return say("The sentinels have recorded no events.");
     }
-    // While nobody writes them down they have no number: they come again when somebody does.
+    // Uncommitted events have no ID yet. They are returned again once committed.
     let numbered = |event: &Value| !options.follow || event["id"] != 0;
     printer.print(events.into_iter().filter(numbered))?;
     if !options.follow {
@@ -120,7 +120,7 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
 }
 
 impl Source {
-    /// What happened since a moment, at most the last `count` events.
+    /// Fetches up to the last `count` events since `since_ms`.
     fn history(&self, since_ms: u64, count: u64, patience: Duration) -> anyhow::Result<Vec<Value>> {
         let (since, count) = (since_ms.to_string(), count.to_string());
         let options = ["SINCE", since.as_str(), "COUNT", count.as_str()];
@@ -131,13 +131,14 @@ impl Source {
             match self.text(address, patience, &at_sentinel, &at_node) {
                 Ok(text) => {
                     let events = serde_json::from_str(&text);
-                    return events.with_context(|| format!("{address} tells nonsense"));
+                    return events
+                        .with_context(|| format!("{address} returned an invalid history"));
                 }
                 Err(error) => failures.push(error.to_string()),
             }
         }
         bail!(
-            "nobody tells what happened: {}. --cluster HOST:PORT names a node of the cluster",
+            "cannot read the cluster's history: {}. Specify a node with --cluster HOST:PORT",
             failures.join("; ")
         )
     }
@@ -157,7 +158,7 @@ impl Printer {
         let mut text = String::new();
         let mut shown = BTreeSet::new();
         for value in events {
-            let event: Event = serde_json::from_value(value.clone()).context("an event")?;
+            let event: Event = serde_json::from_value(value.clone()).context("invalid event")?;
             if event.id != 0 && self.printed.contains(&event.id) {
                 shown.insert(event.id);
                 continue;
@@ -170,7 +171,7 @@ impl Printer {
                 self.line(&event, &mut text)?;
             }
         }
-        // The next answer begins with what happened in the last moment: only that has to be known.
+        // The next reply overlaps only with the latest events, so older IDs can be dropped.
         if !shown.is_empty() {
             self.printed = shown;
         }
@@ -178,7 +179,7 @@ impl Printer {
     }
 
     fn line(&mut self, event: &Event, text: &mut String) -> anyhow::Result<()> {
-        let at = Timestamp::from_millisecond(event.at_ms).context("the time of an event")?;
+        let at = Timestamp::from_millisecond(event.at_ms).context("invalid event time")?;
         let (date, time) = (at.to_string(), TimeOfDay(event.at_ms));
         let date = date.split('T').next().unwrap_or_default().to_owned();
         if date != self.day {
@@ -234,7 +235,7 @@ mod tests {
         let mut printer = Printer::default();
         printer.print([event(1, 5000), event(2, 1000)].into_iter()).unwrap();
         assert_eq!((printer.last_ms, printer.printed.len()), (1000, 2));
-        // Asked for since 1000: all that is not earlier, and what follows it.
+        // A query since 1000 returns the first event at or after that time, and all that follow it.
         printer.print([event(1, 5000), event(2, 1000), event(3, 1001)].into_iter()).unwrap();
         assert_eq!((printer.last_ms, printer.printed.len()), (1001, 3));
         printer.print([].into_iter()).unwrap();

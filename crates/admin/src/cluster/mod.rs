@@ -1,4 +1,4 @@
-//! `slotward cluster`: a whole cluster on this machine, a look at any cluster, and changes to one.
+//! `slotward cluster`: runs a local cluster, and inspects or changes any cluster.
 
 mod change;
 mod doctor;
@@ -25,69 +25,70 @@ use process::Instance;
 
 use crate::access::Access;
 
-/// How long one call to a node of this machine may take.
+/// Timeout for one call to a local node.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The cluster's commands.
+/// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start sentinels and data nodes on this machine and form a cluster; heals what is missing
+    /// Start sentinels and data nodes on this machine and form a cluster; restarts any that are
+    /// missing
     Up(Up),
-    /// Form a cluster of nodes that run anywhere; does only what is missing
+    /// Form a cluster from running nodes; skips steps that are already done
     #[command(visible_alias = "create")]
     Form(Form),
-    /// Stop what `up` started
+    /// Stop the processes that `up` started
     Down(Layout),
     /// Show shards, slots, roles, offsets, epochs, leases and the Raft leader
     Status(status::Status),
-    /// Show what happened: who fell silent, who took over, what was lost, what was changed by whom
+    /// Show cluster events: node failures, failovers, lost writes and administrative changes
     History(history::History),
-    /// Look at all nodes and sentinels, and say what is wrong and what to do
+    /// Check all nodes and sentinels, and report problems with advice
     Doctor(Box<doctor::Doctor>),
-    /// Give every master its share of the slots, by number, keys, memory or load
+    /// Balance slots across masters by slot count, keys, memory or load
     Rebalance(Box<change::Rebalance>),
     /// Move slots to a master
     Reshard(Box<change::Reshard>),
-    /// Make a node part of a running cluster, as a replica or as a master with its share of the slots
+    /// Add a node to a running cluster, as a replica or as a master with its share of the slots
     Add(Box<change::Add>),
-    /// Take a node out of a running cluster; its slots and replicas go to the others
+    /// Remove a node from a running cluster; its slots and replicas move to the others
     Remove(Box<change::Remove>),
-    /// Have a replica take over from its master, without losing anything
+    /// Promote a replica to master without data loss
     Failover(Box<change::Failover>),
-    /// Get a cluster back that does not recover by itself; shows a plan and what it loses first
+    /// Recover a cluster that cannot heal itself; first shows the plan and the data it would lose
     Recover(recover::Recover),
-    /// List, replay or delete the files in which nodes keep data that they had to discard
+    /// List, replay or delete rollback files, which hold data that nodes had to discard
     Rollback(Box<rollback::Rollback>),
     /// Show or change the settings that all nodes share
     Config(Box<change::Config>),
-    /// Give a user another password: both are valid until all clients have the new one
+    /// Rotate a user's password; the old one stays valid until --end-old
     Password(Box<password::Password>),
-    /// Restart all nodes as another version while the cluster serves: replicas first
+    /// Perform a rolling upgrade of all nodes, replicas first
     Upgrade(Box<change::Upgrade>),
 }
 
-/// What runs where. The folder remembers nothing but what the processes keep in it.
+/// The layout of a local cluster. Its directory holds no state beyond the processes' own files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Layout {
-    /// Folder of everything the processes keep
+    /// Base directory for all processes' data
     #[arg(long, default_value = "data")]
     dir: PathBuf,
-    /// Address on which they listen
+    /// Address to listen on
     #[arg(long, default_value = "127.0.0.1")]
     host: String,
-    /// Port of the first data node; the others follow
+    /// Port of the first data node; the others use consecutive ports
     #[arg(long, default_value_t = 7000)]
     port: u16,
-    /// Port of the first sentinel; the others follow
+    /// Port of the first sentinel; the others use consecutive ports
     #[arg(long, default_value_t = 26_379)]
     sentinel_port: u16,
-    /// Masters
+    /// Number of masters
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     masters: u16,
-    /// Replicas of each master
+    /// Number of replicas per master
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=10))]
     replicas: u16,
-    /// Sentinels
+    /// Number of sentinels
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     sentinels: u16,
 }
@@ -97,13 +98,13 @@ pub(crate) struct Layout {
 pub(crate) struct Up {
     #[command(flatten)]
     layout: Layout,
-    /// Give up after so many seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 120)]
     timeout_s: u64,
-    /// Another option for every data node, as a line of a configuration file; may be repeated
+    /// Extra configuration file line for every data node; may be repeated
     #[arg(long = "node-option", value_name = "'NAME VALUE'")]
     node_options: Vec<String>,
-    /// Another option for every sentinel, as a line of a configuration file; may be repeated
+    /// Extra configuration file line for every sentinel; may be repeated
     #[arg(long = "sentinel-option", value_name = "'NAME VALUE'")]
     sentinel_options: Vec<String>,
 }
@@ -111,26 +112,26 @@ pub(crate) struct Up {
 /// The options of `form`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Form {
-    /// The nodes as they announce themselves, HOST:PORT, the masters first; --cluster names them, too
+    /// The nodes' announced addresses, masters first; defaults to --cluster
     #[arg(value_name = "HOST:PORT")]
     nodes: Vec<form::Place>,
-    /// How many of them are masters; the others become their replicas
+    /// Number of masters; the remaining nodes become their replicas
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     masters: u16,
     #[command(flatten)]
     sentinels: status::SentinelOptions,
-    /// Give up after so many seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 120)]
     timeout_s: u64,
-    /// Show what would be done, and do nothing
+    /// Print the plan without executing it
     #[arg(long)]
     dry_run: bool,
-    /// Print what is missing as JSON
+    /// Print the plan as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Runs one of them.
+/// Runs a subcommand.
 pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
     let result = match command {
         Command::Up(up) => up::up(access, up),
@@ -160,7 +161,7 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
 }
 
 impl Layout {
-    /// Checks that all ports exist and do not overlap.
+    /// Checks that all ports are in range and do not overlap.
     fn check(&self) -> anyhow::Result<()> {
         let nodes = u32::from(self.port)..u32::from(self.port) + self.node_count();
         let sentinels = u32::from(self.sentinel_port)
@@ -205,7 +206,7 @@ impl Layout {
         Instance { role, host: self.host.clone(), port, dir: self.dir.join(name) }
     }
 
-    /// Whatever has a folder here, on which ports it may be; data nodes first.
+    /// Returns every instance that has a directory here, regardless of port, data nodes first.
     fn found(&self) -> Vec<Instance> {
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut found: Vec<Instance> = entries
@@ -223,7 +224,7 @@ impl Layout {
         found
     }
 
-    /// The sentinels' addresses as settings name them.
+    /// The sentinels' addresses in configuration syntax.
     fn sentinel_list(&self) -> String {
         let addresses: Vec<String> =
             self.sentinel_instances().iter().map(Instance::address).collect();
@@ -238,7 +239,7 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
         [] => named.collect::<anyhow::Result<Vec<_>>>()?,
         nodes => nodes.to_vec(),
     };
-    anyhow::ensure!(!nodes.is_empty(), "which nodes? Name them as HOST:PORT, the masters first");
+    anyhow::ensure!(!nodes.is_empty(), "no nodes specified: list them as HOST:PORT, masters first");
     let source =
         &options.sentinels.source_or(access, nodes.iter().map(form::Place::address).collect());
     let masters = usize::from(options.masters);
@@ -265,7 +266,7 @@ fn down(layout: &Layout) -> anyhow::Result<()> {
         return say("Nothing of this cluster is running.");
     }
     let progress = progress::Progress::new("Stopping", running.len());
-    // Nodes first, all at once: a master of a cluster that goes down has nobody to hand over to.
+    // Stop all nodes first and at once: in a full shutdown there is no replica to fail over to.
     let (nodes, sentinels): (Vec<_>, Vec<_>) =
         running.into_iter().partition(|(instance, _)| instance.role == Role::Server);
     for group in [nodes, sentinels] {
@@ -277,8 +278,7 @@ fn down(layout: &Layout) -> anyhow::Result<()> {
             if !process::wait_until(deadline, || instance.pid() != Some(pid)) {
                 process::kill(pid);
                 process::wait_until(deadline + PATIENCE, || instance.pid() != Some(pid));
-                progress
-                    .note(&format!("{} did not stop when asked and was killed", instance.name()));
+                progress.note(&format!("{} did not stop in time and was killed", instance.name()));
             }
             instance.forget();
             progress.done(&instance.name());
@@ -290,7 +290,7 @@ fn down(layout: &Layout) -> anyhow::Result<()> {
 
 /// Prints a line.
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    // A reader that went away (`| head`) is no failure of ours.
+    // A closed pipe (`| head`) is not an error.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! `slotward cluster password`: another password for a user, without a moment in which a login fails.
+//! `slotward cluster password`: rotates a user's password without failed logins.
 //!
-//! A user can have several passwords. The first run adds the new one everywhere, then has nodes and sentinels log in to
-//! nodes with it, if they do so as this user. `--end-old` leaves it alone. Each step looks first at what is there, so a run
-//! that was interrupted is finished by the next one.
+//! A user can have several passwords. The first run adds the new one everywhere, then switches
+//! nodes and sentinels that authenticate as this user over to it. `--end-old` removes all other
+//! passwords. Each step is idempotent, so a rerun completes an interrupted run.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::process::{Command, Stdio};
@@ -21,9 +21,9 @@ use crate::access::Access;
 use crate::client::{Client, ClientError, any_bytes};
 use crate::stop;
 
-/// How often is looked whether a node knows it.
+/// Interval between checks that a node has the change.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// After what time a node is told itself: those with sentinels hear of it from them.
+/// Interval after which the command is sent to a node again.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT: &str = "default";
@@ -31,10 +31,10 @@ const DEFAULT: &str = "default";
 /// The options of `password`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Password {
-    /// The user that gets it
+    /// The user whose password to change
     #[arg(value_name = "NAME", default_value = DEFAULT, value_parser = any_bytes())]
     name: String,
-    /// The new password; without it, it is asked for, or read from the standard input
+    /// The new password; if omitted, it is prompted for or read from standard input
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -43,17 +43,17 @@ pub(crate) struct Password {
         value_parser = any_bytes()
     )]
     new_pass: Option<String>,
-    /// End all older passwords of the user, once every client has the new one
+    /// Revoke the user's older passwords, once every client has the new one
     #[arg(long)]
     end_old: bool,
     #[command(flatten)]
     sentinels: SentinelOptions,
-    /// Give up after so many seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
 }
 
-/// Gives a user another password.
+/// Rotates a user's password.
 pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()> {
     stop::listen()?;
     let new = match &options.new_pass {
@@ -110,18 +110,18 @@ fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> any
         ensure!(
             !matches!(reply, Err(ClientError::Refused(..))),
             "the group {} has the same sentinels and other credentials, which this change would replace \
-             (docs/security.md)",
+             (docs/operate/security.md)",
             shard.name
         );
     }
     Ok(())
 }
 
-/// The new password, from whoever sits there or from a pipe.
+/// Reads the new password from the terminal or a pipe.
 fn ask() -> anyhow::Result<String> {
     let stdin = io::stdin();
     let echo = |how: &str| {
-        // Without it the password is seen, which is better than not to be asked.
+        // Without `stty` the password is echoed, which is better than failing.
         let _seen = Command::new("stty").arg(how).stderr(Stdio::null()).status();
     };
     let is_terminal = stdin.is_terminal();
@@ -170,8 +170,8 @@ impl Change<'_> {
         self.progress.finish(&match is_first {
             true => format!("'{}' needs the password from now on.", self.name),
             false => format!(
-                "'{}' may log in with the old password and the new one. When all clients have the new one, end the \
-                 others: slotward cluster password {0} --end-old",
+                "'{}' may log in with the old password and the new one. When all clients have the \
+                 new one, revoke the others: slotward cluster password {0} --end-old",
                 self.name
             ),
         });
@@ -193,12 +193,13 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Has nodes and sentinels log in with the new password, if they do so as this user.
+    /// Switches nodes and sentinels that authenticate as this user to the new password.
     fn update_logins(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
             if logs_in_as(&mut client)? == self.name {
-                // Shared by all nodes, if sentinels keep what they share: then a restart does not bring the old one back.
+                // Prefer a shared setting, which the sentinels persist, so that a restart does not
+                // bring back the old password.
                 let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new];
                 let own = ["CONFIG", "SET", "masterauth", self.new];
                 let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
@@ -212,7 +213,8 @@ impl Change<'_> {
         if self.access.nodes().is_ok() { Ok(()) } else { self.tell_sentinels(nodes, sentinels) }
     }
 
-    /// A first password also closes the sentinels' gRPC ports, a moment later.
+    /// Waits for the sentinels' gRPC ports to require authentication, which follows shortly after
+    /// the first password.
     fn wait_for_enforcement(&self) -> anyhow::Result<()> {
         let (mut client, begun) = (self.access.any()?.0, Instant::now());
         while self.name == DEFAULT
@@ -237,13 +239,13 @@ impl Change<'_> {
             let mut client = self.access.connect(node)?;
             ensure!(
                 self.passwords(&mut client)?.contains(&self.digest()),
-                "{node} does not take this password of '{}': without --end-old it becomes valid first",
+                "{node} does not accept this password for '{}': run without --end-old first",
                 self.name
             );
             ensure!(
                 logs_in_as(&mut client)? != self.name
                     || setting(&mut client, "masterauth")? == self.new,
-                "{node} still logs in to others with an older password: without --end-old it gets the new one first"
+                "{node} still logs in to others with an older password: run without --end-old first"
             );
             self.progress.done(&format!("{node} has the new password"));
         }
@@ -253,14 +255,14 @@ impl Change<'_> {
                 Ok(self.passwords(client)? == [self.digest()])
             })?;
             self.keep(node, &mut self.access.connect(node)?);
-            self.progress.done(&format!("{node} takes no other password"));
+            self.progress.done(&format!("{node} accepts no other password"));
         }
         self.progress.finish(&format!("'{}' has one password.", self.name));
         Ok(())
     }
 
-    /// Waits until something holds at a node, and asks the node for it: at once if nobody else was asked before, later if
-    /// its sentinels should have told it.
+    /// Sends `command` to a node, repeating it periodically, until `is_done` returns true. Sends
+    /// nothing if the change has already propagated.
     fn until(
         &self,
         node: &str,
@@ -280,14 +282,14 @@ impl Change<'_> {
             }
             ensure!(
                 Instant::now() < self.deadline,
-                "gave up waiting for {node} to take the change (--timeout-s). `slotward cluster doctor` says what is \
+                "gave up waiting for {node} to apply the change (--timeout-s). `slotward cluster doctor` says what is \
                  wrong; then run this command again"
             );
             thread::sleep(LOOK_AGAIN);
         }
     }
 
-    /// The digests of the user's passwords at a node; a user that needs none has none.
+    /// Returns the digests of the user's passwords on a node; empty for a `nopass` user.
     fn passwords(&self, client: &mut Client) -> Result<Vec<String>, ClientError> {
         self.user_field(client, "passwords")
     }
@@ -300,13 +302,14 @@ impl Change<'_> {
         Ok(all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect())
     }
 
-    /// The new password as nodes tell of it.
+    /// The new password's digest, as nodes report it.
     fn digest(&self) -> String {
         let digest = Sha256::digest(slotward_config::bytes_of(self.new));
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Has a node keep its settings and users in its files, if it has some: sentinels keep those of all nodes.
+    /// Saves a node's settings and users to its files, if it has any. Sentinels persist the shared
+    /// ones.
     fn keep(&self, node: &str, client: &mut Client) {
         let info = client.text(&["INFO", "server"]).unwrap_or_default();
         let has_file = field(&info, "config_file").is_some_and(|file| !file.is_empty());
@@ -322,7 +325,7 @@ impl Change<'_> {
         }
     }
 
-    /// Has the sentinels that watch these nodes as Redis's do log in with it.
+    /// Updates the credentials of sentinels that monitor these nodes in Redis Sentinel mode.
     fn tell_sentinels(&self, nodes: &[String], options: &SentinelOptions) -> anyhow::Result<()> {
         for sentinel in options.named() {
             let mut client = options.connect(self.access, sentinel)?;
@@ -356,7 +359,7 @@ impl Change<'_> {
     }
 }
 
-/// As whom a node logs in to others.
+/// Returns the user as which a node authenticates to other nodes.
 fn logs_in_as(client: &mut Client) -> Result<String, ClientError> {
     let name = setting(client, "masteruser")?;
     Ok(if name.is_empty() { DEFAULT.to_owned() } else { name })

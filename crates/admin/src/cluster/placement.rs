@@ -1,4 +1,4 @@
-//! Which masters replicas get: those that have the fewest, in other zones and on other hosts.
+//! Replica placement: prefers masters with the fewest replicas, in other zones and on other hosts.
 
 use anyhow::ensure;
 use slotward_resp::info::field;
@@ -7,16 +7,16 @@ use slotward_types::host_port;
 
 use crate::client::{Client, ClientError};
 
-/// The zone of a node (its setting `zone`); without an answer it stands in none.
+/// Returns a node's `zone` setting, or an empty string if it does not reply.
 pub(super) fn zone(node: Result<Client, ClientError>) -> String {
     let info = node.and_then(|mut node| node.text(&["INFO", "server"])).unwrap_or_default();
     field(&info, "availability_zone").unwrap_or_default().to_owned()
 }
 
-/// Gives each of these nodes a master with slots; `zone` says where a node stands.
+/// Picks a master with slots for each of these nodes. `zone` returns a node's zone.
 ///
 /// # Errors
-/// When there is no such master.
+/// Fails if no master has slots.
 pub(super) fn masters_for<'l>(
     newcomers: &[NodeLine],
     lines: &'l [NodeLine],
@@ -29,7 +29,7 @@ pub(super) fn masters_for<'l>(
     ensure!(newcomers.is_empty() || !masters.is_empty(), "no master has slots");
     let stand = |line: &NodeLine| {
         let host = host_port::host(&line.address);
-        // Who is down would keep us waiting for an answer.
+        // Querying a failed node would block until the timeout.
         let zone = if line.is("fail") { String::new() } else { zone(line) };
         Stand { zone, host: host.to_owned() }
     };
@@ -42,7 +42,7 @@ pub(super) fn masters_for<'l>(
     Ok(chosen.into_iter().map(|group| masters[group]).collect())
 }
 
-/// What may take several nodes with it.
+/// A zone and host, whose failure may take down several nodes.
 #[derive(Debug, Clone, PartialEq)]
 struct Stand {
     zone: String,
@@ -50,7 +50,8 @@ struct Stand {
 }
 
 impl Stand {
-    /// How bad it is to hold the same data as these: a common zone is worse than any common hosts.
+    /// The cost of sharing a shard with `others`. One shared zone outweighs any number of shared
+    /// hosts.
     fn nearness(&self, others: &[Stand]) -> usize {
         let one = |other: &Stand| {
             let zone = !self.zone.is_empty() && self.zone == other.zone;
@@ -69,14 +70,15 @@ fn place(newcomers: Vec<Stand>, mut groups: Vec<Vec<Stand>>) -> Vec<usize> {
         groups[best].push(newcomer.clone());
         chosen.push(best);
     }
-    // Who came early may have taken the only good place of another: two change places as long as that helps.
+    // The greedy pass may have taken another node's only good group, so swap pairs while that
+    // lowers the cost.
     let pairs = || (0..newcomers.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
     while pairs().filter(|pair| exchange(&newcomers, &mut groups, &mut chosen, *pair)).count() > 0 {
     }
     chosen
 }
 
-/// Has two newcomers change places if that brings them farther from the others; whether it did.
+/// Swaps the groups of two new nodes if that lowers the cost. Returns whether it did.
 fn exchange(
     newcomers: &[Stand],
     groups: &mut [Vec<Stand>],
@@ -105,7 +107,7 @@ fn exchange(
 mod tests {
     use super::*;
 
-    /// Words like `a1`: zone a, host 1.
+    /// Parses words like `a1`: zone a, host 1.
     fn stands(words: &str) -> Vec<Stand> {
         let stand =
             |word: &str| Stand { zone: word[..1].trim().to_owned(), host: word[1..].to_owned() };

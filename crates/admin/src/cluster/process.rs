@@ -14,16 +14,16 @@ use slotward_config::Role;
 
 use crate::client::{self, ClientError};
 
-/// How often a condition is looked at while it is waited for.
+/// Poll interval while waiting for a condition.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// By so much the port for metrics is above the one for clients…
+/// Offset of the metrics port from the client port.
 const HTTP_PORT_OFFSET: u16 = 2000;
-/// …as long as it is below those that the system gives to outgoing connections: a port that is free now may be taken by
-/// one of these a moment later.
+/// Start of the ephemeral port range. Metrics ports stay below it, because an outgoing connection
+/// may take a port in it at any time.
 const EPHEMERAL_PORTS: u16 = 32_768;
 
-/// One process: what it is, where it serves, where it keeps its things.
+/// A local process: its role, address and data directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Instance {
     pub(crate) role: Role,
@@ -33,12 +33,12 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// What to call it in messages.
+    /// Its name in messages.
     pub(crate) fn name(&self) -> String {
         format!("{} {}", self.role.name(), self.port)
     }
 
-    /// Where it serves.
+    /// Its client address.
     pub(crate) fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
@@ -52,8 +52,8 @@ impl Instance {
         self.dir.join("pid")
     }
 
-    /// The process that runs as this instance. A pid file alone proves nothing, since the number
-    /// may have been given to another process: its command line must name our port and folder.
+    /// Returns the PID of the running instance. PIDs are reused, so the process's command line must
+    /// also match the port and directory.
     pub(crate) fn pid(&self) -> Option<u32> {
         let pid: u32 = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -72,24 +72,24 @@ impl Instance {
     pub(crate) fn http_port(&self) -> Option<u16> {
         let command = fs::read(format!("/proc/{}/cmdline", self.pid()?)).ok()?;
         let words: Vec<&[u8]> = command.split(|&byte| byte == 0).collect();
-        // What is said last counts.
+        // The last occurrence wins.
         let told = words.windows(2).rev().find(|pair| pair[0] == b"--http-port")?;
         std::str::from_utf8(told[1]).ok()?.parse().ok().filter(|port| *port != 0)
     }
 
-    /// A free port for metrics: always the same, unless somebody has it.
+    /// Returns a free metrics port, always the same one unless it is taken.
     pub(crate) fn free_http_port(&self) -> Option<u16> {
         let above = self.port.checked_add(HTTP_PORT_OFFSET).filter(|port| *port < EPHEMERAL_PORTS);
         let first = above.unwrap_or(10_000 + self.port % 20_000);
         (first..EPHEMERAL_PORTS).find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
     }
 
-    /// Whether anybody at all accepts connections on its port.
+    /// Whether any process accepts connections on its port.
     pub(crate) fn port_is_open(&self) -> bool {
         client::reach(&self.address(), super::PATIENCE).is_ok()
     }
 
-    /// Whether it answers commands, if only to ask for a password.
+    /// Whether it replies to commands, even if only with `NOAUTH`.
     pub(crate) fn answers(&self) -> bool {
         let answer = client::connect(&self.address(), super::PATIENCE)
             .and_then(|mut client| client.text(&["PING"]));
@@ -100,10 +100,10 @@ impl Instance {
         }
     }
 
-    /// Starts it detached from us: its own process group, its output in its log.
+    /// Starts it detached, in its own process group, with output redirected to its log.
     pub(crate) fn start(&self, options: &[String]) -> anyhow::Result<Child> {
         fs::create_dir_all(&self.dir)
-            .with_context(|| format!("making the folder {}", self.dir.display()))?;
+            .with_context(|| format!("creating the directory {}", self.dir.display()))?;
         let dir = fs::canonicalize(&self.dir)?;
         let log = fs::OpenOptions::new()
             .create(true)
@@ -128,13 +128,13 @@ impl Instance {
         Ok(child)
     }
 
-    /// Forgets a process that has ended.
+    /// Removes the PID file of a process that has exited.
     pub(crate) fn forget(&self) {
         // Nothing depends on it: a stale file is recognised by the command line.
         let _ = fs::remove_file(self.pid_file());
     }
 
-    /// The last lines of its log, for a message about its end.
+    /// The last lines of its log, for the error message after an exit.
     pub(crate) fn last_words(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
@@ -143,19 +143,19 @@ impl Instance {
     }
 }
 
-/// Asks a process to end.
+/// Sends `SIGTERM`.
 pub(crate) fn terminate(pid: u32) {
     signal(pid, Signal::TERM);
 }
 
-/// Ends a process at once.
+/// Sends `SIGKILL`.
 pub(crate) fn kill(pid: u32) {
     signal(pid, Signal::KILL);
 }
 
 fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        // It may have ended meanwhile, which is what we want anyway.
+        // It may have exited already, which is fine.
         let _ = kill_process(pid, signal);
     }
 }

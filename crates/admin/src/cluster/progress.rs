@@ -6,17 +6,17 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
-/// The progress of one piece of work.
+/// The progress display of one operation.
 pub(crate) struct Progress {
-    /// `None` where nobody watches a bar.
+    /// `None` if stderr is not a terminal.
     bar: Option<ProgressBar>,
     title: String,
-    /// The last line, which is not said twice.
+    /// The last line printed, to suppress repeats.
     said: Mutex<String>,
 }
 
 impl Progress {
-    /// Work of so many steps begins.
+    /// Starts an operation with this many steps.
     pub(crate) fn new(title: &str, steps: usize) -> Progress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(steps as u64);
@@ -30,7 +30,7 @@ impl Progress {
         Progress { bar, title: title.to_owned(), said: Mutex::default() }
     }
 
-    /// Says what is being waited for.
+    /// Shows what is being waited for.
     pub(crate) fn waiting(&self, what: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(what.to_owned()),
@@ -38,7 +38,7 @@ impl Progress {
         }
     }
 
-    /// One step is done.
+    /// Marks one step as done.
     pub(crate) fn done(&self, what: &str) {
         match &self.bar {
             Some(bar) => {
@@ -57,7 +57,7 @@ impl Progress {
         }
     }
 
-    /// Something that stays on the screen.
+    /// Prints a message that stays on the screen.
     pub(crate) fn note(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
@@ -65,7 +65,7 @@ impl Progress {
         }
     }
 
-    /// Something that is part of the result: goes to the standard output.
+    /// Prints part of the result to stdout.
     pub(crate) fn print(&self, text: &str) -> anyhow::Result<()> {
         match &self.bar {
             Some(bar) => bar.suspend(|| super::say(text)),
@@ -73,7 +73,7 @@ impl Progress {
         }
     }
 
-    /// All of it is done.
+    /// Clears the bar and prints a final message.
     pub(crate) fn finish(&self, text: &str) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

@@ -1,4 +1,4 @@
-//! `slotward cluster up`: whatever is not running is started, whatever is not formed is formed.
+//! `slotward cluster up`: starts any missing processes and forms the cluster if necessary.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,18 +18,15 @@ use crate::access::Access;
 /// Brings the cluster up and returns when it serves.
 pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     let layout = &options.layout;
-    ensure!(
-        !access.is_told(),
-        "`up` starts a cluster here: --host and --port say where, not --cluster"
-    );
+    ensure!(!access.is_told(), "`up` starts a local cluster: use --host and --port, not --cluster");
     ensure!(
         !access.speaks_tls(),
-        "`up` starts nodes without TLS: it makes no certificates. How to start nodes with yours: docs/tls.md"
+        "`up` starts nodes without TLS: it generates no certificates. To use your own, see docs/operate/tls.md"
     );
     layout.check()?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout_s);
     fs::create_dir_all(&layout.dir)
-        .with_context(|| format!("making the folder {}", layout.dir.display()))?;
+        .with_context(|| format!("creating the directory {}", layout.dir.display()))?;
     let _alone = lock(layout)?;
 
     let sentinels = layout.sentinel_instances();
@@ -51,7 +48,7 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     for instance in &all {
         progress.waiting(&format!("waiting for {}", instance.name()));
         await_answer(instance, options_of(instance), &mut started, deadline)?;
-        progress.done(&format!("{} answers", instance.name()));
+        progress.done(&format!("{} is up", instance.name()));
     }
     let count = started.len();
     let source = &SentinelOptions::default()
@@ -67,17 +64,17 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     print_result(layout, source)
 }
 
-/// Two runs of `up` on one folder would start everything twice.
+/// Locks the directory: two concurrent runs of `up` would start everything twice.
 fn lock(layout: &Layout) -> anyhow::Result<fs::File> {
     let path = layout.dir.join("lock");
-    let file = fs::File::create(&path).with_context(|| format!("making {}", path.display()))?;
+    let file = fs::File::create(&path).with_context(|| format!("creating {}", path.display()))?;
     if file.try_lock().is_err() {
-        bail!("another `slotward cluster up` is at work on {}", layout.dir.display());
+        bail!("another `slotward cluster up` is running in {}", layout.dir.display());
     }
     Ok(file)
 }
 
-/// How long a process that has just been killed may still hold its port.
+/// Maximum time that a killed process may still hold its port.
 const ENDING: Duration = Duration::from_secs(2);
 
 fn refuse_taken_ports(instances: &[Instance]) -> anyhow::Result<()> {
@@ -124,7 +121,7 @@ fn add_lines(options: &mut Vec<String>, lines: &[String]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// What was started here, by port.
+/// Child processes started by this run, by port.
 type Started = BTreeMap<u16, Child>;
 
 fn start_if_missing(
@@ -142,7 +139,7 @@ fn start_if_missing(
     Ok(())
 }
 
-/// Waits until it answers, or says what it said when it ended.
+/// Waits until the instance responds. If it exits, fails with the tail of its log.
 fn await_answer(
     instance: &Instance,
     options: &[String],
@@ -151,7 +148,7 @@ fn await_answer(
 ) -> anyhow::Result<()> {
     let (mut ended, mut outcome) = (None, Ok(()));
     let answered = wait_until(deadline, || {
-        // What ran a moment ago may have been about to end.
+        // A process that was running a moment ago may have exited since.
         outcome = start_if_missing(instance, options, started);
         let child = started.get_mut(&instance.port);
         ended = child.and_then(|child| child.try_wait().ok().flatten());
@@ -161,14 +158,14 @@ fn await_answer(
     let log = instance.log();
     match ended {
         Some(status) => {
-            bail!("{} ended at once ({status}):\n{}", instance.name(), instance.last_words())
+            bail!("{} exited at startup ({status}):\n{}", instance.name(), instance.last_words())
         }
         None if answered => Ok(()),
         None => bail!("{} does not answer; its log is {}", instance.name(), log.display()),
     }
 }
 
-/// Where metrics are, by kind of process.
+/// Lists the metrics ports of these instances.
 fn metrics(instances: &[Instance]) -> String {
     let ports: Vec<String> =
         instances.iter().filter_map(|one| Some(one.http_port()?.to_string())).collect();

@@ -1,8 +1,8 @@
-//! What a list tells of those who wrote to it and read its length: whether all that could have happened
-//! one after the other, each at a moment between its question and its answer.
+//! Linearizability check for appends to a list and reads of its length: each operation must take
+//! effect at one instant between its request and its reply.
 //!
-//! Each number is appended once, so the list itself is the order of the writes, and a length names the
-//! writes that its reader saw.
+//! Each number is appended once, so the list gives the order of the writes, and a length identifies
+//! the writes that a read observed.
 
 use std::time::Instant;
 
@@ -11,7 +11,8 @@ use std::time::Instant;
 pub(super) struct Write {
     /// When it was sent.
     pub(super) began: Instant,
-    /// When it was acknowledged, if it was: else it may happen at any later time, or never.
+    /// When it was acknowledged. An unacknowledged write may take effect at any later time, or
+    /// never.
     pub(super) ended: Option<Instant>,
 }
 
@@ -20,13 +21,13 @@ pub(super) struct Write {
 pub(super) struct Read {
     /// When it was sent.
     pub(super) began: Instant,
-    /// When it was answered.
+    /// When the reply arrived.
     pub(super) ended: Instant,
-    /// The answer.
+    /// The returned length.
     pub(super) length: usize,
 }
 
-/// How often a later read saw less than an earlier one.
+/// Counts reads that returned less than an earlier read.
 pub(super) fn gone_backwards(reads: &[Read]) -> u64 {
     let mut longest = 0;
     let shorter = reads.iter().filter(|read| {
@@ -37,10 +38,11 @@ pub(super) fn gone_backwards(reads: &[Read]) -> u64 {
     shorter.count() as u64
 }
 
-/// How many writes and reads contradict the order in the list. `list` holds the writes as they are there,
-/// `reads` are one client's, one after the other.
+/// Counts writes and reads that contradict the list's order. `list` holds the writes in list order;
+/// `reads` are sequential reads by one client.
 pub(super) fn contradictions(list: &[Write], reads: &[Read]) -> u64 {
-    // The earliest end of all writes from each place on, and the latest beginning of all before it.
+    // For each index: the earliest end of the writes from there on, and the latest start of the
+    // writes before it.
     let mut first_end = vec![None; list.len() + 1];
     for (at, write) in list.iter().enumerate().rev() {
         first_end[at] = [first_end[at + 1], write.ended].into_iter().flatten().min();
@@ -52,11 +54,11 @@ pub(super) fn contradictions(list: &[Write], reads: &[Read]) -> u64 {
     let last_begin: Vec<Option<Instant>> = std::iter::once(None).chain(begins).collect();
     let is_before = |ended: Option<Instant>, began| ended.is_some_and(|ended| ended < began);
 
-    // Somebody behind it in the list had ended before it began.
+    // A write later in the list completed before this one started.
     let misplaced =
         list.iter().enumerate().filter(|(at, write)| is_before(first_end[at + 1], write.began));
     let impossible = reads.iter().filter(|read| {
-        // It saw what was not yet sent, or not what had been acknowledged.
+        // The read saw a write that was not yet sent, or missed an acknowledged one.
         read.length > list.len()
             || last_begin[read.length].is_some_and(|began| began > read.ended)
             || is_before(first_end[read.length], read.began)

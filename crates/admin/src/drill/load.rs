@@ -1,9 +1,8 @@
-//! The clients of a drill: numbered writers and readers, each on one shard, and what they saw.
+//! The drill's workload: writers and readers on each shard, and their observations.
 //!
-//! A writer appends 1, 2, 3… to a list of its own, one after the other, and never the same number
-//! twice: what is in the list afterwards tells of each whether it is there, whatever its client was
-//! told. A reader asks for the list's length, which only an acknowledged write that is lost can make
-//! smaller. Whether all this can have happened one after the other: [`contradictions`].
+//! A writer appends 1, 2, 3… to its own list and never sends a number twice, so the final list
+//! shows which writes took effect, whatever the replies were. A reader polls the list's length,
+//! which shrinks only if a write is lost. [`contradictions`] checks the result for linearizability.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -18,27 +17,27 @@ use slotward_resp::Value;
 use super::history::{Read, Write, contradictions, gone_backwards};
 use super::route::{Greeting, Route, Trouble};
 
-/// How many numbers are read back at a time.
+/// Number of elements per `LRANGE` when reading a list back.
 const CHUNK: usize = 5_000;
-/// How long a reply is waited for when lists are read back.
+/// Reply timeout when reading lists back.
 const READ_BACK: Duration = Duration::from_secs(5);
-/// Between two questions of a reader.
+/// Interval between a reader's requests.
 const READ_PAUSE: Duration = Duration::from_millis(5);
-/// Errors noted one by one; the others are only counted.
+/// Maximum number of error times recorded. Further errors are only counted.
 const NOTED_MAX: usize = 100_000;
 
-/// What one writer saw.
+/// One writer's observations.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Seen {
-    /// When each number was sent, from 1 on.
+    /// The send time of each number, starting at 1.
     pub(super) sent: Vec<Instant>,
     /// Each acknowledged number, when, and by which node (an index into `nodes`).
     pub(super) acknowledged: Vec<(u64, Instant, usize)>,
     /// The nodes that acknowledged.
     pub(super) nodes: Vec<String>,
-    /// When something went wrong.
+    /// The times of errors.
     pub(super) troubles: Vec<Instant>,
-    /// What went wrong, how often.
+    /// Error counts by kind.
     pub(super) kinds: BTreeMap<String, u64>,
     /// Redirects followed.
     pub(super) redirects: u64,
@@ -64,8 +63,8 @@ impl Seen {
         }
     }
 
-    /// The longest time between two acknowledgements that follow each other, of which the later came
-    /// in this span; until its end if none came any more.
+    /// Returns the longest gap between consecutive acknowledgements that ends in `from..=to`,
+    /// including the gap from the last one to `to`.
     pub(super) fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
         let first = self.acknowledged.partition_point(|(_, at, _)| *at < from);
         let mut last = match first {
@@ -81,35 +80,35 @@ impl Seen {
     }
 }
 
-/// A shard as clients need it.
+/// A shard as a target of the workload.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     /// The shard's name.
     pub(super) shard: String,
     /// Its nodes, the master first.
     pub(super) nodes: Vec<String>,
-    /// A word whose hash slot the shard owns.
+    /// A hash tag that maps to one of the shard's slots.
     pub(super) tag: String,
-    /// It is no shard of a cluster: its replicas answer, too.
+    /// Whether it is a non-cluster group, whose replicas also serve reads.
     pub(super) is_plain: bool,
 }
 
-/// How the clients behave.
+/// Client settings.
 #[derive(Debug, Clone)]
 pub(super) struct Manner {
-    /// How long a reply is waited for.
+    /// Reply timeout.
     pub(super) patience: Duration,
-    /// Between two writes of a writer.
+    /// Interval between a writer's writes.
     pub(super) pause: Duration,
     /// Writers on each shard.
     pub(super) writers: usize,
-    /// What they say to every node.
+    /// Setup for every new connection.
     pub(super) greeting: Greeting,
 }
 
-/// A writer at work.
+/// A running writer.
 pub(super) struct Writer {
-    /// Which shard it writes to.
+    /// The shard it writes to.
     pub(super) place: Place,
     key: String,
     seen: Arc<Mutex<Seen>>,
@@ -117,7 +116,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// What it has seen so far.
+    /// Calls `at` with the observations so far.
     pub(super) fn look<T>(&self, at: impl FnOnce(&Seen) -> T) -> T {
         at(&self.seen.lock())
     }
@@ -133,20 +132,20 @@ pub(super) struct Load {
     manner: Manner,
 }
 
-/// What became of the writes of one writer.
+/// The outcome of one writer's writes.
 #[derive(Debug)]
 pub(super) struct Written {
-    /// Which shard it wrote to.
+    /// The shard it wrote to.
     pub(super) shard: String,
-    /// What it saw.
+    /// Its observations.
     pub(super) seen: Seen,
     /// Acknowledged numbers that are not in the list.
     pub(super) lost: u64,
-    /// Numbers that nobody acknowledged and that are in the list all the same.
+    /// Unacknowledged numbers that are in the list.
     pub(super) unknown_kept: u64,
-    /// How often a reader saw the list become shorter.
+    /// Number of times a reader saw the list shrink.
     pub(super) backwards: u64,
-    /// Writes and reads that cannot have happened one after the other.
+    /// Number of linearizability violations.
     pub(super) contradictions: u64,
 }
 
@@ -185,10 +184,10 @@ impl Load {
         Route::new(&place.nodes, &self.manner.greeting, self.manner.patience)
     }
 
-    /// Stops the clients, reads back what they wrote and removes it. Gives what became of the writes.
+    /// Stops the clients, then reads back and deletes their lists. Returns each writer's outcome.
     ///
     /// # Errors
-    /// When a shard does not answer in time.
+    /// Fails if a shard does not reply in time.
     pub(super) fn finish(self, deadline: Instant) -> anyhow::Result<Vec<Written>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut readers = self.readers.into_iter().peekable();
@@ -248,18 +247,19 @@ fn write(mut route: Route, key: &str, seen: &Mutex<Seen>, stop: &AtomicBool, pau
     }
 }
 
-/// A command that changes nothing and that only a master takes: the replica of a plain group answers
-/// reads, and may lack the last writes.
+/// A no-op write that only a master accepts. A plain group's replica serves reads, and may lack the
+/// latest writes.
 fn masters_only(key: &str) -> [&str; 4] {
     ["LTRIM", key, "0", "-1"]
 }
 
-/// Asks masters for the length, again and again.
+/// Polls the list's length on the master until stopped.
 fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<Read> {
     let mut reads = Vec::new();
     let is_master = |route: &mut Route| route.call(&masters_only(key)).outcome.is_ok();
     while !stop.load(Ordering::Relaxed) {
-        // In a cluster only masters answer. Elsewhere it must be one before and after.
+        // In a cluster only masters serve reads. Otherwise the node must be the master both before
+        // and after the read.
         if !is_plain || is_master(&mut route) {
             let began = Instant::now();
             let answer = route.call(&["LLEN", key]).outcome;
@@ -285,8 +285,8 @@ fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<
         let words = ["LRANGE", key, &first.to_string(), &last.to_string()];
         let value = route
             .insist(&words, deadline)
-            .map_err(|trouble| anyhow::anyhow!("no answer: {}", trouble.word()))?;
-        let Value::Array(items) = value else { bail!("{key} is no list") };
+            .map_err(|trouble| anyhow::anyhow!("no reply: {}", trouble.word()))?;
+        let Value::Array(items) = value else { bail!("{key} is not a list") };
         for item in &items {
             let number = item.as_str().and_then(|text| text.parse().ok());
             kept.push(number.context("the list holds something that no writer wrote")?);
@@ -295,7 +295,7 @@ fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<
             break;
         }
     }
-    // What is left behind if this fails does no harm.
+    // A leftover key is harmless.
     let _ = route.insist(&["UNLINK", key], deadline);
     Ok(kept)
 }

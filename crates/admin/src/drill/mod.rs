@@ -1,9 +1,10 @@
-//! `slotward drill`: breaks a node of a running group under writes, and reports what clients saw.
+//! `slotward drill`: injects a fault into a running group under write load, and reports what
+//! clients observed.
 //!
-//! Asks the sentinels what there is, writes to every shard, has a fault happen, waits until the shard
-//! serves again and until the node is back, and reads back every write that was acknowledged. Owns
-//! the clients, the faults and the report; judges nothing about the group that clients, the
-//! operating system or the sentinels' own loss report do not show.
+//! Reads the topology from the sentinels, writes to every shard, injects a fault, waits until the
+//! shard serves again and the node is back, and reads back every acknowledged write. Owns the
+//! clients, the faults and the report. Its verdict rests only on what the clients, the operating
+//! system and the sentinels' loss report show.
 
 mod history;
 mod load;
@@ -34,26 +35,26 @@ use round::Drill;
 use route::Greeting;
 use undo::Undo;
 
-/// What happens to the chosen node.
+/// The fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Fault {
-    /// It is asked to stop (SIGTERM), and started again
+    /// Stop the node gracefully (SIGTERM), then restart it
     Stop,
-    /// It is killed (SIGKILL), and started again
+    /// Kill the node (SIGKILL), then restart it
     Kill,
-    /// It stands still (SIGSTOP) for a while
+    /// Suspend the node (SIGSTOP) for --duration
     Freeze,
-    /// It is cut off from the other nodes and the sentinels for a while; needs --exec
+    /// Partition the node from the other nodes and the sentinels for --duration; needs --exec
     Isolate,
-    /// It and the sentinel that leads are killed at once, and started again
+    /// Kill the node and the sentinel leader simultaneously, then restart them
     LeaderAndMaster,
-    /// All sentinels are killed, and started again after a while
+    /// Kill all sentinels, then restart them after --duration
     Sentinels,
 }
 
 impl Fault {
-    /// As on the command line.
+    /// Its name on the command line.
     fn name(self) -> &'static str {
         match self {
             Fault::Stop => "stop",
@@ -69,39 +70,40 @@ impl Fault {
 /// The options of `drill`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
-    /// What happens
+    /// The fault to inject
     #[arg(long, value_enum, default_value = "kill")]
     fault: Fault,
-    /// How often
+    /// Number of rounds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// The shard whose master it happens to, by name; one after the other if not told
+    /// Name of the shard whose master to target; defaults to each shard in turn
     #[arg(long, conflicts_with = "node")]
     shard: Option<String>,
-    /// The node or sentinel that it happens to
+    /// The node or sentinel to target
     #[arg(long, value_name = "ADDRESS")]
     node: Option<String>,
-    /// For how many seconds it lasts, where it does not end by itself
+    /// Duration of the freeze, isolate and sentinels faults
     #[arg(long, value_name = "SECONDS", default_value_t = 3.0)]
     duration: f64,
-    /// Writers on each shard
+    /// Number of writers per shard
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     writers: u16,
-    /// Between two writes of a writer
+    /// Interval between a writer's writes
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 1)]
     pause_ms: u64,
-    /// How long a client waits for a reply before it looks for another node
+    /// Reply timeout after which a client tries another node
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 250)]
     patience_ms: u64,
-    /// Another word for --cluster
+    /// Alias of --cluster
     #[arg(long, value_name = "HOST:PORT", hide = true)]
     seed: Option<String>,
     #[command(flatten)]
     sentinels: SentinelOptions,
-    /// Have clients wait for the in-sync replicas: then nothing acknowledged may be lost, whatever happens
+    /// Make writes wait for the in-sync replicas; losing any acknowledged write then fails the
+    /// drill
     #[arg(long)]
     insync: bool,
-    /// Another word for --pass
+    /// Alias of --pass
     #[arg(
         id = "drill-password",
         long = "password",
@@ -111,12 +113,11 @@ pub(crate) struct Options {
         value_parser = any_bytes()
     )]
     password: Option<String>,
-    /// A command that acts on nodes that are no processes of this machine: is given an action (stop,
-    /// kill, start, freeze, thaw, isolate, heal) and an address, in place of {action} and {node} or
-    /// at its end
+    /// Command that acts on remote nodes; the action (stop, kill, start, freeze, thaw, isolate,
+    /// heal) and the address replace {action} and {node}, or are appended
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// Give a round up after so many seconds without writes, or without the node coming back
+    /// Fail a round after this many seconds without writes, or without the node coming back
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     give_up: u64,
     /// Print one JSON document and no timeline
@@ -124,7 +125,7 @@ pub(crate) struct Options {
     json: bool,
 }
 
-/// Runs the drill: a failure if what must not happen did.
+/// Runs the drill. Fails if a guarantee was violated.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     match drill(access, options) {
         Ok(true) => ExitCode::SUCCESS,
@@ -136,7 +137,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     }
 }
 
-/// Whether everything went as it must.
+/// Returns whether the drill passed.
 fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let access = access.with_password(options.password.as_deref());
     let access =
@@ -147,7 +148,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let first = source.report(give_up.min(Duration::from_secs(5)))?;
     let sentinels: Vec<String> =
         first.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
-    ensure!(!sentinels.is_empty(), "these nodes have no sentinels: nobody would take over");
+    ensure!(!sentinels.is_empty(), "these nodes have no sentinels: no failover is possible");
     let places = places(&first)?;
     let hook = options.exec.as_deref().map(slotward_config::split_words).transpose();
     let drill = Drill {
@@ -170,7 +171,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     };
     ensure!(
         options.fault != Fault::Isolate || drill.hook.is_some(),
-        "a process of this machine cannot be cut off by itself: isolate needs --exec"
+        "the drill cannot partition a local process: isolate needs --exec"
     );
     undo::on_interrupt(&drill.undo)?;
     let progress = Progress::new("Drill", options.rounds as usize);
@@ -199,7 +200,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     Ok(well)
 }
 
-/// Where to write: every shard, and a word that hashes to it.
+/// Returns every shard with a hash tag that maps to it.
 fn places(report: &Report) -> anyhow::Result<Vec<Place>> {
     let with_data = |shard: &&ShardReport| report.slots_assigned == 0 || !shard.slots.is_empty();
     let places = report.shards.iter().filter(with_data).map(|shard| {
@@ -214,7 +215,7 @@ fn places(report: &Report) -> anyhow::Result<Vec<Place>> {
     Ok(places)
 }
 
-/// A word in one of these slots; any word if there are none (a plain group).
+/// Returns a hash tag in one of these slots, or any tag if there are none (a plain group).
 fn tag_for(slots: &[(u16, u16)]) -> Option<String> {
     let inside = |slot: Slot| {
         slots.is_empty() || slots.iter().any(|(first, last)| (*first..=*last).contains(&slot.get()))

@@ -1,4 +1,4 @@
-//! What a drill found out, as data: printed as it is with `--json`.
+//! A drill's results, serialised as is for `--json`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::cluster::status::TakeoverReport;
 
 /// Cells in a row of a timeline.
 const CELLS_MAX: u128 = 100;
-/// How much of the time before the fault a timeline shows.
+/// Time shown in a timeline before the fault.
 const BEFORE: Duration = Duration::from_millis(500);
 
 /// One round.
@@ -19,70 +19,70 @@ const BEFORE: Duration = Duration::from_millis(500);
 pub(super) struct RoundReport {
     pub(super) round: u32,
     pub(super) fault: Fault,
-    /// When, in milliseconds since 1970.
+    /// Time of the fault, in Unix milliseconds.
     pub(super) fault_at_ms: u64,
-    /// What it happened to.
+    /// The addresses of the targets.
     pub(super) victims: Vec<String>,
     /// The shard that lost its master, if one did.
     pub(super) shard: Option<String>,
     /// Its longest time without an acknowledged write.
     pub(super) outage_ms: u64,
-    /// Whether it took writes again, and the victims came back.
+    /// Whether the shard accepted writes again and the targets came back.
     pub(super) recovered: bool,
-    /// From the moment at which the victims were let back to that at which all was as before.
+    /// Time from healing the fault to full recovery.
     pub(super) back_after_ms: Option<u64>,
-    /// How long the process took to end, when asked to, and its exit status, if it was our child.
+    /// Duration of a graceful stop. `exit_status` is known only for our own child processes.
     pub(super) stop_ms: Option<u64>,
     pub(super) exit_status: Option<i32>,
     pub(super) shards: Vec<ShardOutcome>,
-    /// Acknowledged writes that are not there any more, on all shards.
+    /// Acknowledged writes lost on all shards.
     pub(super) lost_acknowledged: u64,
-    /// How often a reader saw a list become shorter.
+    /// Number of times a reader saw a list shrink.
     pub(super) reads_gone_backwards: u64,
-    /// Writes and reads that cannot have happened one after the other. Without `--insync` a failover may
-    /// cause some: what it loses had been seen.
+    /// Number of linearizability violations. Without `--insync` a failover may cause some, by
+    /// losing writes that were already observed.
     pub(super) contradictions: u64,
-    /// Writes put into the sockets of a node that stood still.
+    /// Writes sent to a frozen node.
     pub(super) writes_to_the_frozen: u64,
-    /// How many of them it executed as a master when it went on.
+    /// Number of those that it executed as a master after resuming.
     pub(super) executed_by_the_thawed: u64,
-    /// What the sentinels recorded of this change of master.
+    /// The sentinels' records of this failover.
     pub(super) loss_reports: Vec<Loss>,
     pub(super) events: Vec<Event>,
-    /// The time that one cell of a timeline stands for, and at which the first begins.
+    /// The duration of one timeline cell. The first starts at `first_cell_ms`.
     pub(super) cell_ms: u64,
     pub(super) first_cell_ms: i64,
-    /// What must not happen, and did.
+    /// Violated guarantees.
     pub(super) problems: Vec<String>,
 }
 
-/// What the clients of one shard saw.
+/// The client-side results for one shard.
 #[derive(Debug, Serialize)]
 pub(super) struct ShardOutcome {
     pub(super) name: String,
-    /// Whether the fault was to its master.
+    /// Whether the fault targeted its master.
     pub(super) affected: bool,
     pub(super) longest_gap_ms: u64,
     pub(super) acknowledged: u64,
     pub(super) lost_acknowledged: u64,
-    /// Writes without an answer that took effect.
+    /// Unacknowledged writes that took effect.
     pub(super) unanswered_kept: u64,
     pub(super) redirects: u64,
     pub(super) errors: BTreeMap<String, u64>,
-    /// One character a cell: `#` writes acknowledged, `+` that and errors, `x` only errors, `.`
+    /// One character per cell: `#` acknowledged writes, `+` writes and errors, `x` only errors, `.`
     /// nothing.
     pub(super) timeline: String,
 }
 
-/// Something that happened.
+/// An event in a round.
 #[derive(Debug, Serialize)]
 pub(super) struct Event {
-    /// When, counted from the fault.
+    /// Time relative to the fault.
     pub(super) at_ms: i64,
     pub(super) what: String,
 }
 
-/// What a change of master left behind, by the sentinels' record.
+/// The writes lost in a failover, as recorded by the sentinels.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Loss {
     pub(super) epoch: u64,
@@ -117,7 +117,7 @@ pub(super) struct Summary {
     pub(super) stop_max_ms: Option<u64>,
     pub(super) acknowledged: u64,
     pub(super) lost_acknowledged: u64,
-    /// Longest time without a write on shards that the fault was not about.
+    /// Longest time without a write on unaffected shards.
     pub(super) healthy_gap_max_ms: u64,
     pub(super) healthy_errors: u64,
     pub(super) problems: usize,
@@ -125,7 +125,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Adds the rounds up.
+    /// Aggregates the rounds.
     pub(super) fn of(fault: Fault, rounds: Vec<RoundReport>) -> Summary {
         let mut outages: Vec<u64> = rounds.iter().map(|round| round.outage_ms).collect();
         outages.sort_unstable();
@@ -146,7 +146,7 @@ impl Summary {
     }
 }
 
-/// The time that a round's timelines show.
+/// The time range of a round's timelines.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span {
     pub(super) fault: Instant,
@@ -164,7 +164,7 @@ impl Span {
         Span { fault, end, cell: Duration::from_millis(cell as u64) }
     }
 
-    /// When the first cell begins, counted from the fault.
+    /// Start of the first cell, relative to the fault.
     pub(super) fn first_ms(&self) -> i64 {
         -(BEFORE.as_millis() as i64)
     }
@@ -194,7 +194,7 @@ impl Span {
         cells.iter().map(letter).collect()
     }
 
-    /// Adds up what the writers of one shard saw.
+    /// Aggregates the results of one shard's writers.
     pub(super) fn shard(&self, name: &str, affected: bool, all: &[Written]) -> ShardOutcome {
         let of_it: Vec<&Written> = all.iter().filter(|one| one.shard == name).collect();
         let mut errors = BTreeMap::new();

@@ -1,11 +1,11 @@
-//! A drill in the terminal.
+//! Terminal output of a drill.
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 
 use super::outcome::{Loss, RoundReport, ShardOutcome, Summary};
 
-/// One round: its timelines, what happened, what became of the writes.
+/// Renders one round: timelines, events and write outcomes.
 pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
     let mut text = String::new();
     let victims = outcome.victims.join(", ");
@@ -40,7 +40,7 @@ pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
     }
     if outcome.reads_gone_backwards > 0 {
         let times = outcome.reads_gone_backwards;
-        line(&mut text, &format!("  readers saw data go back {times} times"));
+        line(&mut text, &format!("  readers saw data roll back {times} times"));
     }
     for loss in &outcome.loss_reports {
         line(&mut text, &format!("  loss report: {}", lost(loss)));
@@ -52,10 +52,10 @@ pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
 }
 
 fn line(text: &mut String, words: &str) {
-    writeln!(text, "{words}").expect("a string takes everything");
+    writeln!(text, "{words}").expect("writing to a String cannot fail");
 }
 
-/// Blocks where somebody looks, letters elsewhere.
+/// Renders coloured blocks on a terminal, ASCII otherwise.
 fn cells(timeline: &str) -> String {
     if !std::io::stdout().is_terminal() {
         return timeline.to_owned();

@@ -1,4 +1,4 @@
-//! One round of a drill: settle, write, break, watch, mend, read back.
+//! One round of a drill: settle, write, inject the fault, observe, heal, read back.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -14,21 +14,21 @@ use crate::cluster::process::wait_until;
 use crate::cluster::progress::Progress;
 use crate::cluster::status::{Report, ShardReport, Source};
 
-/// How long clients write before the fault, and after all is mended.
+/// Time for which clients write before the fault and after recovery.
 const WARM_UP: Duration = Duration::from_millis(700);
-/// Between two looks while something is awaited.
+/// Poll interval while waiting.
 const LOOK: Duration = Duration::from_millis(10);
-/// How long one sentinel is waited for.
+/// Timeout for one sentinel's status.
 const ASK: Duration = Duration::from_millis(300);
-/// How long a deposed master may take to tell the end of its history.
+/// Timeout for a deposed master to report its final offset.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
-/// Writes put into the sockets of a node that stands still.
+/// Number of writes sent to a frozen node.
 const GHOSTS: usize = 3;
 
-/// Everything a round needs to know.
+/// The configuration shared by all rounds.
 pub(super) struct Drill {
     pub(super) sentinels: Vec<String>,
-    /// The same, asked how the group is.
+    /// The same sentinels as a status source.
     pub(super) source: Source,
     pub(super) places: Vec<Place>,
     pub(super) manner: Manner,
@@ -41,10 +41,10 @@ pub(super) struct Drill {
     pub(super) undo: Undo,
 }
 
-/// What the fault is to happen to.
+/// The targets of a fault.
 struct Aim {
     targets: Vec<Target>,
-    /// The shard that loses its master, as it is before, and that master.
+    /// The shard that loses its master, in its state before the fault, and that master's address.
     shard: Option<(ShardReport, String)>,
 }
 
@@ -54,7 +54,7 @@ impl Aim {
     }
 }
 
-/// What happened when.
+/// A round's timed events and problems.
 struct Diary {
     fault: Instant,
     events: Vec<Event>,
@@ -73,7 +73,7 @@ impl Diary {
     }
 }
 
-/// What a round has brought to light.
+/// A round's raw results.
 struct Seen {
     written: Vec<Written>,
     executed: u64,
@@ -83,7 +83,7 @@ struct Seen {
     recovered: bool,
 }
 
-/// How a process took being asked to stop.
+/// The result of a graceful stop.
 #[derive(Default)]
 struct Ended {
     took: Option<Duration>,
@@ -91,7 +91,8 @@ struct Ended {
 }
 
 impl Drill {
-    /// One round. What must not happen is in the outcome; an error says that nothing could be tried.
+    /// Runs one round. Violations are part of the report; an error means that the round could not
+    /// be run.
     pub(super) fn round(&self, number: u32, progress: &Progress) -> anyhow::Result<RoundReport> {
         progress.waiting("waiting until every shard could lose its master");
         let before = self.settled(Instant::now() + self.give_up)?;
@@ -114,11 +115,11 @@ impl Drill {
         });
         let mended = Instant::now();
         self.mend(&mut aim, &mut diary)?;
-        progress.waiting("waiting until all is as before");
+        progress.waiting("waiting for full recovery");
         let after = self.settled(Instant::now() + self.give_up);
         let back = after.is_ok().then(|| mended.elapsed());
         match &after {
-            Ok(_) => diary.now("all is as before".to_owned()),
+            Ok(_) => diary.now("fully recovered".to_owned()),
             Err(error) => {
                 recovered = false;
                 diary.problems.push(format!("{error:#}"));
@@ -174,7 +175,7 @@ impl Drill {
         }
     }
 
-    /// The places with the masters of this moment first.
+    /// Returns the shard targets with the current masters first.
     fn placed(&self, report: &Report) -> Vec<Place> {
         let now = |place: &Place| {
             let shard = report.shards.iter().find(|shard| shard.name == place.shard);
@@ -186,7 +187,7 @@ impl Drill {
         self.places.iter().map(now).collect()
     }
 
-    /// Waits until every shard serves and could lose its master, and all sentinels are there.
+    /// Waits until every shard serves and could survive a master failure, and all sentinels are up.
     fn settled(&self, deadline: Instant) -> anyhow::Result<Report> {
         let mut last = None;
         let reached = wait_until(deadline, || {
@@ -201,14 +202,14 @@ impl Drill {
                 })
         });
         ensure!(reached, "the group does not settle within {} s", self.give_up.as_secs());
-        last.context("the sentinels told their status a moment ago")
+        last.context("the sentinels reported their status a moment ago")
     }
 
     fn await_writes(&self, load: &Load) -> anyhow::Result<()> {
         let writing = wait_until(Instant::now() + self.give_up, || {
             load.writers.iter().all(|writer| writer.look(|seen| seen.acknowledged.len() > 20))
         });
-        ensure!(writing, "not every shard takes writes");
+        ensure!(writing, "not every shard accepts writes");
         Ok(())
     }
 
@@ -217,7 +218,7 @@ impl Drill {
             let master = shard.members.iter().find(|node| node.role == "master");
             master.map(|node| node.address.clone()).context("a shard without a master")
         };
-        let leader = || report.leader.clone().context("no sentinel leads");
+        let leader = || report.leader.clone().context("the sentinels have no leader");
         let chosen = match (&self.node, &self.shard) {
             (Some(node), _) => report.shards.iter().find(|shard| {
                 shard
@@ -257,7 +258,7 @@ impl Drill {
         Ok(Aim { targets, shard })
     }
 
-    /// The fault begins.
+    /// Injects the fault.
     fn strike(&self, aim: &mut Aim, diary: &mut Diary) -> anyhow::Result<Ended> {
         let action = match self.fault {
             Fault::Stop => Action::Stop,
@@ -267,7 +268,7 @@ impl Drill {
         };
         let mut ended = Ended::default();
         diary.fault = Instant::now();
-        // All at once: none of them may notice that another has gone.
+        // Act concurrently, so that no target notices another's failure first.
         let done: Vec<anyhow::Result<Option<i32>>> = std::thread::scope(|scope| {
             let act = |target| scope.spawn(move || Target::act(target, action, &self.undo));
             let acting: Vec<_> = aim.targets.iter_mut().map(act).collect();
@@ -289,8 +290,8 @@ impl Drill {
         Ok(ended)
     }
 
-    /// Watches until the shard takes writes elsewhere, and for as long as the fault is to last.
-    /// Whether it did.
+    /// Waits until another node accepts the shard's writes and the fault's duration has elapsed.
+    /// Returns `false` on timeout.
     fn watch(&self, load: &Load, aim: &Aim, diary: &mut Diary, struck: bool) -> bool {
         let lasts = match self.fault {
             Fault::Freeze | Fault::Isolate | Fault::Sentinels => self.duration,
@@ -320,11 +321,11 @@ impl Drill {
             std::thread::sleep(LOOK);
         }
         let seconds = self.give_up.as_secs();
-        diary.problems.push(format!("no other node took writes within {seconds} s"));
+        diary.problems.push(format!("no other node accepted writes within {seconds} s"));
         false
     }
 
-    /// Whether the sentinels name another master of the shard.
+    /// Records the shard's new master if the sentinels report one. Returns whether they do.
     fn note_successor(&self, shard: &ShardReport, diary: &mut Diary) -> bool {
         let Ok(report) = self.source.report(ASK) else { return false };
         let now = report.shards.iter().find(|known| known.name == shard.name);
@@ -334,7 +335,7 @@ impl Drill {
         true
     }
 
-    /// The fault ends.
+    /// Heals the fault.
     fn mend(&self, aim: &mut Aim, diary: &mut Diary) -> anyhow::Result<()> {
         let action = match self.fault {
             Fault::Stop | Fault::Kill | Fault::LeaderAndMaster | Fault::Sentinels => Action::Start,
@@ -348,7 +349,8 @@ impl Drill {
         Ok(())
     }
 
-    /// What the sentinels recorded; waits for a master that lives to tell the end of its history.
+    /// Returns the sentinels' loss records, waiting for a surviving old master to report its final
+    /// offset.
     fn losses(&self, aim: &Aim) -> Vec<Loss> {
         let Some((before, _)) = &aim.shard else { return Vec::new() };
         let lives = matches!(self.fault, Fault::Freeze | Fault::Isolate);
@@ -365,7 +367,7 @@ impl Drill {
         losses
     }
 
-    /// Adds what must not happen, and did.
+    /// Adds any violated guarantees to the report.
     fn judge(&self, outcome: &mut RoundReport, after: Option<&Report>, before: &Report) {
         let lost = outcome.lost_acknowledged;
         let of_others: u64 = outcome
@@ -391,10 +393,10 @@ impl Drill {
             }
         }
         if let Some(status) = outcome.exit_status.filter(|status| *status != 0) {
-            problems.push(format!("the process ended with exit status {status}"));
+            problems.push(format!("the process exited with status {status}"));
         }
         if outcome.executed_by_the_thawed > 0 {
-            problems.push("the node that was frozen executed writes when it went on".to_owned());
+            problems.push("the node that was frozen executed writes after it resumed".to_owned());
         }
         let losses = &outcome.loss_reports;
         if outcome.shard.is_some() && outcome.recovered && losses.is_empty() {
@@ -404,7 +406,7 @@ impl Drill {
             && !losses.is_empty()
             && losses.iter().all(|l| l.exact && l.lost_bytes == 0)
         {
-            problems.push("writes are lost of which the loss report knows nothing".to_owned());
+            problems.push("lost writes are missing from the loss report".to_owned());
         }
         if self.fault == Fault::Sentinels {
             let errors: u64 = outcome.shards.iter().flat_map(|shard| shard.errors.values()).sum();
@@ -421,13 +423,13 @@ impl Drill {
     }
 }
 
-/// What people's clocks showed at that moment.
+/// Converts an instant to Unix milliseconds.
 fn unix_ms(at: Instant) -> u64 {
     let then = SystemTime::now().checked_sub(at.elapsed()).unwrap_or(UNIX_EPOCH);
     millis(then.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-/// When another node than the old master first acknowledged a write.
+/// Returns the first acknowledgement from a node other than the old master.
 fn served_elsewhere(
     load: &Load,
     shard: &ShardReport,
@@ -445,14 +447,14 @@ fn served_elsewhere(
     })
 }
 
-/// Writes that are sent to a node while it stands still: it must not execute them when it goes on,
-/// since another is master by then.
+/// Writes sent to a frozen master. It must not execute them when it resumes, since it has been
+/// replaced by then.
 struct Ghosts {
     clients: Vec<crate::client::Client>,
     key: String,
 }
 
-/// The same, sent.
+/// Fencing probes in flight.
 struct SentGhosts(Vec<JoinHandle<Option<Instant>>>);
 
 fn ghosts_sent(fault: Fault, aim: &Aim) -> u64 {
@@ -489,8 +491,8 @@ impl Ghosts {
 }
 
 impl SentGhosts {
-    /// How many were answered as executed after the node went on. One that is answered earlier came
-    /// before the last of its threads stood still.
+    /// Counts the writes acknowledged after the node resumed. An earlier reply means that the write
+    /// arrived before all of its threads had stopped.
     fn executed(self, thawed: Instant) -> u64 {
         let answered = self.0.into_iter().filter_map(|thread| thread.join().ok().flatten());
         answered.filter(|at| *at >= thawed).count() as u64

@@ -1,5 +1,5 @@
-//! A client's way to the master of one shard: follows redirects, looks for the new master as soon
-//! as the old one fails, so that what is measured is the server's outage and not the client's.
+//! Routes a client to one shard's master. It follows redirects and looks for the new master as soon
+//! as the old one fails, so the measured outage is the server's and not the client's.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -9,33 +9,33 @@ use slotward_resp::Value;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// For how long a node that failed is not asked again on another node's word.
+/// Period after a node's failure during which redirects to it are ignored.
 const SUSPECT: Duration = Duration::from_millis(300);
-/// For how long it is not waited for as others are: it may stand still, and whoever waits for it
-/// meanwhile misses its successor.
+/// Period after a node's failure during which it gets a short timeout: it may be frozen, and
+/// waiting for it would delay finding its successor.
 const DOUBTED: Duration = Duration::from_secs(5);
-/// How long it is waited for.
+/// The timeout during that period.
 const DOUBTED_PATIENCE: Duration = Duration::from_millis(30);
-/// Between two attempts while nobody serves.
+/// Delay between attempts while no node serves.
 const PAUSE: Duration = Duration::from_millis(3);
-/// A node that redirects on and on is not followed further.
+/// Maximum number of redirects per call.
 const HOPS_MAX: usize = 5;
 
-/// What a client was told instead of a reply.
+/// The reason a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// An error reply; its first word. The command was not executed.
+    /// The code of an error reply. The command was not executed.
     Refused(String),
     /// No connection: the command was not sent.
     Unreachable,
-    /// The connection ended before the reply: nobody knows whether the command was executed.
+    /// The connection closed before the reply. The outcome is unknown.
     Lost,
-    /// No reply in time: nobody knows.
+    /// The reply timed out. The outcome is unknown.
     TimedOut,
 }
 
 impl Trouble {
-    /// In one word, for counts.
+    /// A one-word label for error counts.
     pub(super) fn word(&self) -> &str {
         match self {
             Trouble::Refused(word) => word,
@@ -46,20 +46,20 @@ impl Trouble {
     }
 }
 
-/// The reply to a command, and what it took.
+/// The result of a call.
 pub(super) struct Answer {
-    /// The reply, and which node gave it.
+    /// The reply and the node that sent it.
     pub(super) outcome: Result<(Value, String), Trouble>,
-    /// How many redirects were followed.
+    /// The number of redirects followed.
     pub(super) redirects: u64,
 }
 
-/// What a client says to every node that it connects to.
+/// Setup for every new connection.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Greeting {
-    /// How nodes are reached.
+    /// Connection options.
     pub(super) access: Access,
-    /// Its replies are to wait for the in-sync replicas.
+    /// Whether writes wait for the in-sync replicas.
     pub(super) in_sync: bool,
 }
 
@@ -87,8 +87,8 @@ impl Route {
         }
     }
 
-    /// Sends a command to the shard's master, as far as that is known, once. After trouble the next
-    /// call asks another node.
+    /// Sends a command once to the presumed master. After an error, the next call tries another
+    /// node.
     pub(super) fn call(&mut self, words: &[&str]) -> Answer {
         let mut redirects = 0;
         loop {
@@ -114,7 +114,7 @@ impl Route {
         }
     }
 
-    /// Calls until it is answered; the last trouble at the deadline.
+    /// Retries until the call succeeds. Returns the last error at the deadline.
     pub(super) fn insist(&mut self, words: &[&str], deadline: Instant) -> Result<Value, Trouble> {
         loop {
             match self.call(words).outcome {
@@ -143,7 +143,7 @@ impl Route {
         if !matches!(outcome, Ok(_) | Err(ClientError::Refused(..))) {
             self.client = None;
         } else if self.failed_within(&self.target, DOUBTED) {
-            // It answers: the next connection is patient again.
+            // The node replied, so reconnect with the normal timeout.
             self.client = None;
             self.suspects.retain(|(known, _)| *known != self.target);
         }
@@ -165,7 +165,7 @@ impl Route {
         }
     }
 
-    /// The next node of the shard; one that did not answer is asked last.
+    /// Switches to the shard's next node, trying recently failed ones last.
     fn look_elsewhere(&mut self, trouble: &Trouble) {
         if *trouble != Trouble::Refused("MOVED".to_owned()) {
             self.suspects.retain(|(known, at)| *known != self.target && at.elapsed() < DOUBTED);
@@ -190,7 +190,7 @@ fn first_word(text: &str) -> String {
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Where `MOVED <slot> <address>` sends the client.
+/// Parses the address from `MOVED <slot> <address>`.
 fn moved_to(text: &str) -> Option<String> {
     let mut words = text.split(' ');
     (words.next() == Some("MOVED")).then(|| words.nth(1).map(str::to_owned))?

@@ -1,4 +1,4 @@
-//! What is done to a process: on this machine by signals, elsewhere by a command of the operator's.
+//! Fault injection: signals for local processes, the `--exec` hook for remote ones.
 
 use std::ffi::OsString;
 use std::fs;
@@ -16,30 +16,30 @@ use super::undo::{Step, Undo};
 use crate::access::Access;
 use crate::cluster::process::wait_until;
 
-/// How long a process that was told to end may take: what a container's runtime grants.
+/// Timeout for a process to exit, matching a container runtime's grace period.
 const END_WAIT: Duration = Duration::from_secs(10);
 
-/// What can be done to a node.
+/// An action on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     /// `SIGTERM`.
     Stop,
     /// `SIGKILL`.
     Kill,
-    /// Run it again as it ran before.
+    /// Restart it with the same command line and environment.
     Start,
     /// `SIGSTOP`.
     Freeze,
     /// `SIGCONT`.
     Thaw,
-    /// Cut it off from the other nodes and the sentinels.
+    /// Partition it from the other nodes and the sentinels.
     Isolate,
-    /// The contrary.
+    /// Heal the partition.
     Heal,
 }
 
 impl Action {
-    /// The word that a command of the operator's is given.
+    /// The action's name as passed to the hook.
     pub(super) fn word(self) -> &'static str {
         match self {
             Action::Stop => "stop",
@@ -53,20 +53,20 @@ impl Action {
     }
 }
 
-/// A node or a sentinel that something is done to.
+/// A node or sentinel targeted by a fault.
 pub(super) struct Target {
-    /// Where it serves.
+    /// Its client address.
     pub(super) address: String,
     hands: Hands,
 }
 
 enum Hands {
     Local(Box<Local>),
-    /// Words of a command; the action and the address are put in.
+    /// The hook's arguments, into which the action and the address are substituted.
     Hook(Vec<String>),
 }
 
-/// A process of this machine, and all that is needed to start it again.
+/// A local process, with everything needed to restart it.
 struct Local {
     pid: u32,
     program: PathBuf,
@@ -74,15 +74,15 @@ struct Local {
     environment: Vec<(OsString, OsString)>,
     folder: PathBuf,
     output: Option<PathBuf>,
-    /// If we started it.
+    /// Set if the drill started it.
     child: Option<Child>,
 }
 
 impl Target {
-    /// The process that serves at this address; with a `hook`, whoever the hook takes it for.
+    /// Finds the process at this address. With a `hook`, resolving the address is left to the hook.
     ///
     /// # Errors
-    /// When there is no hook and the process is not one of this machine.
+    /// Fails if there is no hook and the process is not local.
     pub(super) fn find(
         address: &str,
         access: &Access,
@@ -91,17 +91,17 @@ impl Target {
         let hands = match hook {
             Some(words) => Hands::Hook(words.to_vec()),
             None => Hands::Local(Box::new(Local::find(address, access).with_context(|| {
-                format!("{address} is not a process of this machine; --exec says how to reach it")
+                format!("{address} is not a process of this machine; use --exec to control it")
             })?)),
         };
         Ok(Target { address: address.to_owned(), hands })
     }
 
-    /// Does it. Returns when it is done; the exit status of a process that was stopped, if it was
-    /// ours.
+    /// Performs the action and waits for it to finish. Returns the exit status of a stopped child
+    /// process.
     ///
     /// # Errors
-    /// When it cannot be done, or a process does not end when told to.
+    /// Fails if the action fails, or if a process does not exit in time.
     pub(super) fn act(&mut self, action: Action, undo: &Undo) -> anyhow::Result<Option<i32>> {
         let mend = match action {
             Action::Freeze => Some(Action::Thaw),
@@ -140,13 +140,13 @@ fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 
 fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
     let with = |word: &String| word.replace("{action}", action.word()).replace("{node}", address);
-    // A command without places for them gets both at its end.
+    // Without placeholders, the action and the address are appended.
     let appended = !words.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
     let mut words: Vec<String> = words.iter().map(with).collect();
     if appended {
         words.extend([action.word().to_owned(), address.to_owned()]);
     }
-    let [program, arguments @ ..] = words.as_slice() else { bail!("--exec names no command") };
+    let [program, arguments @ ..] = words.as_slice() else { bail!("--exec is empty") };
     let status = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -165,7 +165,8 @@ impl Local {
         let pid: u32 = field("process_id").context("no process_id in INFO")?.parse()?;
         let at = PathBuf::from(format!("/proc/{pid}"));
         let arguments = split_zero(&fs::read(at.join("cmdline"))?);
-        // A process of this number may be another machine's in truth: ours knows its port or file.
+        // The PID may come from another machine. Require the port on the command line, or a
+        // configuration file.
         let port = host_port::port(address).unwrap_or("");
         let names_port = arguments.iter().any(|word| word.as_bytes() == port.as_bytes());
         let file = field("config_file").unwrap_or_default();
@@ -202,7 +203,7 @@ impl Local {
             Action::Freeze => self.signal(Signal::STOP)?,
             Action::Thaw => self.signal(Signal::CONT)?,
             Action::Isolate | Action::Heal => {
-                bail!("a process of this machine cannot be cut off by itself: use --exec")
+                bail!("the drill cannot partition a local process: use --exec")
             }
         }
         Ok(None)
@@ -225,7 +226,7 @@ impl Local {
             },
             None => !is_running(self.pid),
         });
-        ensure!(ended, "process {} did not end within {} s", self.pid, END_WAIT.as_secs());
+        ensure!(ended, "process {} did not exit within {} s", self.pid, END_WAIT.as_secs());
         self.child = None;
         Ok(code)
     }
@@ -252,33 +253,34 @@ impl Local {
         Ok(())
     }
 
-    /// `slotward cluster up` finds its processes by a file beside their data.
+    /// Updates the PID file through which `slotward cluster up` finds the process.
     fn tell_pid_file(&self, before: u32) {
         let dir = self.arguments.windows(2).find(|pair| pair[0] == "--dir");
         let Some(path) = dir.map(|pair| self.folder.join(&pair[1]).join("pid")) else { return };
         let old = fs::read_to_string(&path).unwrap_or_default();
         if old.trim() == before.to_string() {
-            // If it fails, `down` says what it could not find.
+            // If this fails, `down` will not find the process.
             let _ = fs::write(path, format!("{}\n", self.pid));
         }
     }
 }
 
-/// A program that was replaced while it ran is called `… (deleted)`: the new one has its name.
+/// Strips the ` (deleted)` suffix of a binary that was replaced while running, to get the new
+/// binary's path.
 fn program_again(program: &Path) -> PathBuf {
     let text = program.as_os_str().as_bytes();
     let name = text.strip_suffix(b" (deleted)").unwrap_or(text);
     PathBuf::from(OsString::from_vec(name.to_vec()))
 }
 
-/// Whether the process runs; one that has ended and that nobody has waited for does not.
+/// Whether the process is running. A zombie is not.
 fn is_running(pid: u32) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     if !matches!(state, Some('Z' | 'X') | None) {
         return true;
     }
-    // Its first thread has ended. As long as another is on its way, its sockets are open.
+    // The main thread has exited, but the sockets stay open until all other threads have.
     fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
 }
 

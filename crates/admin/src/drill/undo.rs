@@ -1,4 +1,4 @@
-//! What has to be undone if a drill ends before its time: nobody else knows which node stands still.
+//! Cleanup for an aborted drill, since only the drill knows which nodes are frozen or isolated.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -7,25 +7,25 @@ use std::sync::Arc;
 use anyhow::Context;
 use parking_lot::Mutex;
 
-/// Undoes something.
+/// An undo action.
 pub(super) type Step = Box<dyn FnOnce() -> anyhow::Result<()> + Send>;
 
-/// What is to be undone, by node. Clones are the same list.
+/// Pending undo actions by node. Clones share the list.
 #[derive(Clone, Default)]
 pub(super) struct Undo(Arc<Mutex<BTreeMap<String, Step>>>);
 
 impl Undo {
-    /// This has to be done for the node.
+    /// Registers the undo action for a node.
     pub(super) fn add(&self, node: &str, step: Step) {
         self.0.lock().insert(node.to_owned(), step);
     }
 
-    /// It was done.
+    /// Removes a node's undo action.
     pub(super) fn done(&self, node: &str) {
         self.0.lock().remove(node);
     }
 
-    /// Does all of it now.
+    /// Runs all pending actions.
     pub(super) fn run(&self) {
         for (node, step) in std::mem::take(&mut *self.0.lock()) {
             if let Err(error) = step() {
@@ -35,7 +35,7 @@ impl Undo {
     }
 }
 
-/// Undoes before the process ends by an interrupt.
+/// Runs the pending actions before exiting on `SIGINT` or `SIGTERM`.
 pub(super) fn on_interrupt(undo: &Undo) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let undo = undo.clone();
@@ -52,9 +52,12 @@ pub(super) fn on_interrupt(undo: &Undo) -> anyhow::Result<()> {
             }
         });
         undo.run();
-        let _ = writeln!(std::io::stderr(), "\nInterrupted; a node that was stopped stays so.");
+        let _ = writeln!(std::io::stderr(), "\nInterrupted; stopped nodes are not restarted.");
         std::process::exit(130);
     };
-    std::thread::Builder::new().name("interrupt".to_owned()).spawn(wait).context("a thread")?;
+    std::thread::Builder::new()
+        .name("interrupt".to_owned())
+        .spawn(wait)
+        .context("cannot spawn the signal thread")?;
     Ok(())
 }

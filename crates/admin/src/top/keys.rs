@@ -1,7 +1,7 @@
-//! The largest and the hottest keys of a node, when somebody wants to know them.
+//! Finds a node's largest and hottest keys on demand.
 //!
-//! Both cost a node something, so nothing here happens by itself: some thousand keys are measured, and commands are
-//! looked at for a few seconds.
+//! Both add load to the node, so neither runs automatically: a few thousand keys are measured, and
+//! commands are sampled for a few seconds.
 
 use std::cmp::Reverse;
 use std::thread;
@@ -15,28 +15,28 @@ use crate::access::Access;
 use crate::client::{Client, ClientError};
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Keys whose size is asked for.
+/// Maximum number of keys whose size is measured.
 const MEASURED_MAX: usize = 5000;
 const AT_ONCE: &str = "200";
 const SHOWN: usize = 10;
-/// For how long commands are looked at.
+/// Duration of hot key sampling.
 const LOOK_SECONDS: &str = "3";
 
-/// Keys of a node that cost most.
+/// A node's most expensive keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Found {
-    /// Bytes of each, the largest first.
+    /// Keys and their sizes in bytes, largest first.
     pub(super) largest: Vec<(String, u64)>,
-    /// How many keys were measured.
+    /// Number of keys measured.
     pub(super) measured: usize,
-    /// Microseconds of processor time in a few seconds, the hottest first.
+    /// Keys and their CPU time in microseconds during sampling, hottest first.
     pub(super) hottest: Vec<(String, u64)>,
-    /// Why something is missing.
+    /// The error, if the result is incomplete.
     pub(super) missing: Option<String>,
 }
 
-/// Looks for them.
+/// Finds a node's largest and hottest keys.
 pub(super) fn find(access: &Access, address: &str) -> Found {
     let mut found = Found::default();
     let mut node = match access.connect_for(address, PATIENCE) {
@@ -91,7 +91,7 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
             // It may have ended by itself.
             node.call(&["HOTKEYS", "STOP"])?;
         }
-        // Somebody else looks: what that has found so far is as good, and stays theirs.
+        // Another client's sampling is running. Use its results so far and leave it running.
         Err(ClientError::Refused(_, text)) if text.contains("already in progress") => {}
         Err(error) => return Err(error),
     }

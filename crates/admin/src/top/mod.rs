@@ -1,6 +1,6 @@
-//! `slotward top`: all nodes of a cluster at a glance, and a look into each.
+//! `slotward top`: a live overview of all nodes, with a detail view for each.
 //!
-//! Each node is asked for its figures on a connection that stays, a few commands at a time.
+//! Each node is polled over a persistent connection with a few pipelined commands.
 
 mod keys;
 mod page;
@@ -30,33 +30,33 @@ use sample::Row;
 use screen::Screen;
 use watch::{STATUS_TIMEOUT, Watch};
 
-/// Who is asked if nobody is named: what `slotward cluster up` starts.
+/// Default seed: the first node that `slotward cluster up` starts.
 const DEFAULT: &str = "127.0.0.1:7000";
-/// How often the screen is drawn anew, so that it follows the size of its window.
+/// Redraw interval, so that the screen follows window resizes.
 const DRAW: Duration = Duration::from_millis(250);
-/// The time that `--once` looks at.
+/// Sampling period of `--once`.
 const ONCE: Duration = Duration::from_secs(1);
-/// Lines above the first node: what the keys do, an empty one, the titles.
+/// Lines above the first node: key help, a blank line and column titles.
 const HEAD: usize = 3;
 
 /// The options of `top`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
-    /// Between two looks at each node
+    /// Polling interval
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     interval: f64,
-    /// Print the nodes once, as they were for a second, and end
+    /// Sample the nodes for one second, print them and exit
     #[arg(long)]
     once: bool,
-    /// The same as one JSON document
+    /// Like --once, but print one JSON document
     #[arg(long)]
     json: bool,
-    /// Look for the largest and the hottest keys of each node, too; costs the nodes something
+    /// Also find each node's largest and hottest keys; adds load to the nodes
     #[arg(long)]
     keys: bool,
 }
 
-/// Runs it.
+/// Runs `top`.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     match top(access, options) {
         Ok(()) => ExitCode::SUCCESS,
@@ -78,7 +78,7 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
     ensure!(interval >= Duration::from_millis(100), "--interval: at least 0.1 seconds");
     ensure!(
         std::io::stdout().is_terminal() && std::io::stdin().is_terminal(),
-        "this is no terminal: --once prints the nodes once, --json for programs"
+        "no terminal: use --once for a single table, or --json"
     );
     let mut watch = Watch::begin(&access, interval)?;
     let screen = Screen::open()?;
@@ -133,27 +133,27 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
     say(&pages.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
 }
 
-/// What somebody looks at.
+/// The state of the UI.
 #[derive(Default)]
 struct TopView {
     access: Access,
-    /// What is wrong with the cluster as a whole.
+    /// Cluster-wide problems.
     problems: Vec<String>,
-    /// The column that sorts.
+    /// The sort column.
     column: usize,
     is_reversed: bool,
     /// The nodes in the order in which they were last shown.
     order: Vec<String>,
-    /// The node that is marked.
+    /// The selected node.
     marked: Option<String>,
-    /// Whether that one fills the screen.
+    /// Whether the selected node's detail view is open.
     is_inside: bool,
-    /// The keys of nodes, once somebody asked; none while they are looked for.
+    /// Costly keys by node, once requested; `None` while the search is running.
     keys: Arc<Mutex<BTreeMap<String, Option<Found>>>>,
 }
 
 impl TopView {
-    /// The lines of the screen, and which of them is marked.
+    /// Returns the screen's lines and the index of the highlighted one.
     fn draw(&mut self, mut rows: Vec<Row>, height: usize) -> (Vec<String>, Option<usize>) {
         page::sort(&mut rows, self.column, self.is_reversed);
         self.order = rows.iter().map(|row| row.node.clone()).collect();
@@ -170,7 +170,7 @@ impl TopView {
         }
         let sorts =
             COLUMNS.iter().map(|column| column.key.to_string()).collect::<Vec<_>>().concat();
-        let help = format!(" ↑↓ enter: look into a node   {sorts}: sort   i: turn round   q: quit");
+        let help = format!(" ↑↓ enter: node details   {sorts}: sort   i: reverse   q: quit");
         let mut lines = vec![help];
         // At least half of the window is left to the nodes.
         let problems = self.problems.iter().take(height.saturating_sub(HEAD) / 2);
@@ -179,7 +179,7 @@ impl TopView {
         lines.push(String::new());
         let mut table = page::nodes(&rows).into_iter();
         lines.extend(table.next());
-        // Of more nodes than fit, those around the marked one are shown.
+        // Scroll to keep the selected node visible.
         let room = height.saturating_sub(head).max(1);
         let first = (at + 1).saturating_sub(room);
         lines.extend(table.skip(first).take(room));
@@ -211,7 +211,7 @@ impl TopView {
     fn look_for_keys(&self) {
         let Some(node) = self.marked.clone() else { return };
         if matches!(self.keys.lock().insert(node.clone(), None), Some(None)) {
-            // They are being looked for.
+            // A search is already running.
             return;
         }
         let (access, keys) = (self.access.clone(), Arc::clone(&self.keys));

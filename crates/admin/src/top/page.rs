@@ -1,4 +1,4 @@
-//! What is on the screen: all nodes, or one of them.
+//! Renders the node table and the node detail view.
 
 use comfy_table::{CellAlignment, Table, presets};
 
@@ -11,7 +11,7 @@ pub(super) struct Column {
     title: &'static str,
     /// The key that sorts by it.
     pub(super) key: char,
-    /// What is sorted by: the largest first.
+    /// The sort key, largest first.
     rank: fn(&Row) -> f64,
     shown: fn(&Row) -> String,
 }
@@ -86,7 +86,7 @@ fn whole(number: Option<u64>) -> f64 {
     number.map_or(-1.0, |number| number as f64)
 }
 
-/// How much of the memory limit is in use; negative where there is none.
+/// The used fraction of the memory limit; negative if there is no limit.
 fn used(row: &Row) -> f64 {
     match (row.memory_bytes, row.memory_limit_bytes) {
         (Some(bytes), Some(limit)) if limit > 0 => bytes as f64 / limit as f64,
@@ -94,7 +94,7 @@ fn used(row: &Row) -> f64 {
     }
 }
 
-/// Puts the rows into the order of a column; those that are equal by name.
+/// Sorts the rows by a column, breaking ties by name.
 pub(super) fn sort(rows: &mut [Row], column: usize, is_reversed: bool) {
     rows.sort_by(|a, b| {
         let rank = COLUMNS[column].rank;
@@ -103,7 +103,7 @@ pub(super) fn sort(rows: &mut [Row], column: usize, is_reversed: bool) {
     });
 }
 
-/// All nodes: a line of titles, then one for each.
+/// Renders the node table: a header, then one line per node.
 pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
     let titles = COLUMNS.iter().map(|column| column.title.to_owned()).collect();
     let cells = rows.iter().map(|row| match &row.silent {
@@ -125,12 +125,12 @@ pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
     lines
 }
 
-/// Something that is wrong with the cluster as a whole.
+/// Formats a cluster-wide problem.
 pub(super) fn problem(what: &str) -> String {
     format!(" ! {what}")
 }
 
-/// One node: its commands, the slowest of them, and its keys, if they were looked for.
+/// Renders one node's commands, slow log and, if requested, costly keys.
 pub(super) fn node(row: &Row, keys: Option<&Found>, is_looking: bool) -> Vec<String> {
     let mut lines = nodes(std::slice::from_ref(row));
     let traffic = format!(
@@ -174,7 +174,7 @@ fn of_keys(found: &Found) -> Vec<String> {
     let mut lines = vec![format!(" largest of {} keys", found.measured)];
     let line = |(key, cost): (&String, String)| format!(" {cost:>9}  {key}");
     lines.extend(found.largest.iter().map(|(key, size)| line((key, bytes(Some(*size))))));
-    lines.push(" hottest keys, by processor time".to_owned());
+    lines.push(" hottest keys, by CPU time".to_owned());
     lines.extend(found.hottest.iter().map(|(key, time)| line((key, micros(Some(*time))))));
     lines.extend(found.missing.iter().map(|why| format!(" {why}")));
     lines

@@ -1,4 +1,4 @@
-//! What a node tells at one moment, and what two such moments say of the time between them.
+//! Samples of a node's statistics, and the rates between two samples.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use serde::Serialize;
 use slotward_resp::Value;
 use slotward_resp::info::{field, fields, subfield};
 
-/// What a node has told.
+/// A node's statistics at one instant.
 #[derive(Debug, Clone)]
 pub(super) struct Sample {
     at: Instant,
@@ -23,7 +23,7 @@ pub(super) struct Sample {
 struct Command {
     calls: u64,
     usec: u64,
-    /// How many took at most so many microseconds.
+    /// Cumulative histogram: calls by upper latency bound in microseconds.
     within: BTreeMap<u64, u64>,
 }
 
@@ -31,13 +31,13 @@ struct Command {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Slow {
-    /// When, in Unix seconds.
+    /// Unix time in seconds.
     pub(super) at: i64,
     pub(super) usec: i64,
     pub(super) command: String,
 }
 
-/// A command in the time between two samples.
+/// A command's statistics between two samples.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CommandRate {
@@ -45,11 +45,11 @@ pub(super) struct CommandRate {
     pub(super) calls_per_second: f64,
     pub(super) mean_usec: f64,
     pub(super) p99_usec: Option<u64>,
-    /// How much of a processor it took.
+    /// The fraction of one CPU that it used.
     pub(super) load: f64,
 }
 
-/// A node at a glance. What it does not tell is absent.
+/// A node's summary. Unreported values are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Row {
@@ -65,18 +65,18 @@ pub(super) struct Row {
     pub(super) clients: Option<u64>,
     pub(super) evicted_per_second: Option<f64>,
     pub(super) expired_per_second: Option<f64>,
-    /// Of the keys that were looked for, how many were there, 0 to 1.
+    /// Keyspace hit ratio, from 0 to 1.
     pub(super) hit_ratio: Option<f64>,
-    /// Of a master: how far the replica is behind that lacks most. Of a replica: how far it is behind.
+    /// A replica's lag or, for a master, the largest lag of its replicas.
     pub(super) lag_bytes: Option<u64>,
-    /// Processors in use.
+    /// CPU usage in cores.
     pub(super) processors: Option<f64>,
     pub(super) in_bytes_per_second: Option<f64>,
     pub(super) out_bytes_per_second: Option<f64>,
-    /// Those that take most time, first.
+    /// Commands by CPU time, descending.
     pub(super) commands: Vec<CommandRate>,
     pub(super) slow: Vec<Slow>,
-    /// Why the node tells nothing.
+    /// The error, if the node could not be queried.
     pub(super) silent: Option<String>,
 }
 
@@ -85,7 +85,7 @@ pub(super) const QUESTIONS: [&[&str]; 4] =
     [&["INFO"], &["INFO", "commandstats"], &["LATENCY", "HISTOGRAM"], &["SLOWLOG", "GET", "20"]];
 
 impl Sample {
-    /// Reads the replies. Only `INFO` has to be there: older servers lack some of the rest.
+    /// Parses the replies. Only `INFO` is required: older servers lack some of the rest.
     pub(super) fn read(at: Instant, replies: [Option<Value>; 4]) -> Option<Sample> {
         let [info, stats, histograms, slow] = replies;
         let mut commands: BTreeMap<String, Command> = BTreeMap::new();
@@ -123,7 +123,7 @@ impl Sample {
         field(&self.info, name)?.parse().ok()
     }
 
-    /// How far each replica is behind, by its address, as its master tells it.
+    /// Each replica's lag by address, as reported by this master.
     pub(super) fn replicas(&self) -> BTreeMap<String, u64> {
         let end = self.whole("master_repl_offset").unwrap_or(0);
         let lines = (0..).map_while(|index| field(&self.info, &format!("slave{index}")));
@@ -135,9 +135,9 @@ impl Sample {
         lines.filter_map(replica).collect()
     }
 
-    /// The node at this moment, with what happened a second since an earlier one.
+    /// Builds the node's row, with per-second rates since `before`.
     pub(super) fn row(&self, node: &str, before: Option<&Sample>) -> Row {
-        // The numbers of another run count from its start.
+        // Counters are reset by a restart.
         let same_run = |before: &&Sample| {
             field(&before.info, "run_id") == field(&self.info, "run_id") && before.at < self.at
         };
@@ -180,7 +180,7 @@ impl Sample {
         }
     }
 
-    /// The commands since then, and how many of all took how long.
+    /// Returns per-command rates and the overall latency histogram since `before`.
     fn commands_since(
         &self,
         before: Option<&Sample>,
@@ -212,7 +212,7 @@ impl Sample {
 }
 
 impl Command {
-    /// How many executions since then took how long.
+    /// Returns the non-cumulative latency histogram since `old`.
     fn taken_since(&self, old: &Command) -> BTreeMap<u64, u64> {
         let (mut taken, mut counted) = (BTreeMap::new(), 0);
         for (&micros, &count) in &self.within {
@@ -225,7 +225,7 @@ impl Command {
     }
 }
 
-/// The least time within which this share was done.
+/// Returns the latency bound at quantile `share`.
 fn quantile(taken: &BTreeMap<u64, u64>, share: f64) -> Option<u64> {
     let total: u64 = taken.values().sum();
     let wanted = (total as f64 * share).ceil() as u64;
@@ -239,7 +239,7 @@ fn quantile(taken: &BTreeMap<u64, u64>, share: f64) -> Option<u64> {
         .map(|(micros, _)| *micros)
 }
 
-/// The pairs of a map, or of an array that stands for one.
+/// The entries of a map, or of its flat array form.
 fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     match value {
         Value::Map(pairs) => pairs.iter().map(|(key, value)| (key, value)).collect(),
@@ -261,7 +261,7 @@ fn slow_entry(entry: &Value) -> Option<Slow> {
     Some(Slow { at: at.as_integer()?, usec: usec.as_integer()?, command })
 }
 
-/// Bytes of a client on an operator's screen: nothing in them may steer it.
+/// Escapes control characters, so that client data cannot control the operator's terminal.
 pub(super) fn printable(bytes: &[u8]) -> String {
     let shown = |letter: char| match letter.is_control() {
         true => letter.escape_default().to_string(),
@@ -280,7 +280,7 @@ mod tests {
         Value::Bulk(text.as_bytes().to_vec())
     }
 
-    /// A node that has answered so many GETs: each fast, but for some of 2000 µs.
+    /// A node that has served `gets` GETs, of which `slow` took 2000 µs.
     fn sample(at: Instant, run: &str, gets: i64, slow: i64) -> Sample {
         let info = format!(
             "role:master\r\nrun_id:{run}\r\ntotal_commands_processed:{gets}\r\nkeyspace_hits:{gets}\r\n\

@@ -1,5 +1,5 @@
-//! The terminal while `top` has it: a screen of its own, and single keys. It is given back as it was, however `top`
-//! ends.
+//! Terminal handling for `top`: alternate screen and raw key input. The terminal is restored
+//! however `top` exits.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -10,24 +10,24 @@ use anyhow::Context;
 use console::{Key, Term, truncate_str};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Another screen, without a cursor.
+/// Switches to the alternate screen and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Gives the terminal back when it is dropped.
+/// Restores the terminal when dropped.
 pub(super) struct Screen {
     term: Term,
     settings: Settings,
 }
 
-/// How the terminal was: who waits for a key has changed it, and a signal may end the process meanwhile.
+/// Saved terminal settings. Reading a key changes them, and a signal may end the process meanwhile.
 #[derive(Clone)]
 struct Settings(String);
 
 impl Settings {
     fn save() -> anyhow::Result<Settings> {
         let saved = Command::new("stty").arg("-g").stdin(Stdio::inherit()).output();
-        let saved = saved.context("stty, which tells how the terminal is set")?;
+        let saved = saved.context("cannot read the terminal settings with stty")?;
         Ok(Settings(String::from_utf8_lossy(&saved.stdout).trim().to_owned()))
     }
 
@@ -39,7 +39,7 @@ impl Settings {
 }
 
 impl Screen {
-    /// Takes the terminal.
+    /// Takes over the terminal.
     pub(super) fn open() -> anyhow::Result<Screen> {
         let settings = Settings::save()?;
         restore_on_signals(settings.clone())?;
@@ -48,12 +48,12 @@ impl Screen {
         Ok(Screen { term, settings })
     }
 
-    /// How many lines fit.
+    /// The terminal's height in lines.
     pub(super) fn height(&self) -> usize {
         usize::from(self.term.size().0)
     }
 
-    /// Shows these lines, as far as they fit, one of them marked.
+    /// Draws as many lines as fit, highlighting `marked`.
     pub(super) fn draw(&self, lines: &[String], marked: Option<usize>) -> std::io::Result<()> {
         let (height, width) = self.term.size();
         let mut text = "\x1b[H".to_owned();
@@ -68,7 +68,7 @@ impl Screen {
         self.term.flush()
     }
 
-    /// The keys that are pressed, up to the one that ends it all.
+    /// Returns a channel of key presses that ends after the quit key.
     pub(super) fn keys(&self) -> anyhow::Result<Receiver<Key>> {
         let (pressed, keys) = sync_channel(16);
         let term = self.term.clone();
@@ -80,7 +80,10 @@ impl Screen {
                 }
             }
         };
-        thread::Builder::new().name("keys".to_owned()).spawn(read).context("a thread for keys")?;
+        thread::Builder::new()
+            .name("keys".to_owned())
+            .spawn(read)
+            .context("cannot spawn the input thread")?;
         Ok(keys)
     }
 }
@@ -91,7 +94,7 @@ impl Drop for Screen {
     }
 }
 
-/// Whether this key ends `top`.
+/// Whether this key quits `top`.
 pub(super) fn ends(key: &Key) -> bool {
     matches!(key, Key::Char('q' | 'Q') | Key::CtrlC)
 }
@@ -120,6 +123,6 @@ fn restore_on_signals(settings: Settings) -> anyhow::Result<()> {
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(wait)
-        .context("a thread for signals")?;
+        .context("cannot spawn the signal thread")?;
     Ok(())
 }

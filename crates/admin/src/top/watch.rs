@@ -1,4 +1,4 @@
-//! Asks all nodes side by side, each on a thread of its own: one that hangs keeps nobody waiting.
+//! Polls each node on its own thread, so that a hung node does not block the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use crate::client::{Client, ClientError};
 use crate::cluster::process::wait_until;
 use crate::cluster::status::SentinelOptions;
 
-/// How long a node may take to answer.
+/// Timeout for a node's reply.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two looks for new nodes and at the cluster's status.
+/// Interval of node discovery and cluster status checks.
 const LOOK_FOR_NODES: Duration = Duration::from_secs(5);
-/// How long a node may take to return its sentinels' status.
+/// Timeout for a node to relay its sentinels' status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// So many nodes are asked for it.
+/// Number of nodes queried for the status.
 const RELAYS: usize = 3;
-/// A thread for a node needs little.
+/// Stack size of a polling thread.
 const STACK_BYTES: usize = 256 << 10;
 
-/// What is known of a node.
+/// A node's last two samples, or its error.
 #[derive(Debug, Default)]
 struct Seen {
     before: Option<Sample>,
@@ -36,19 +36,19 @@ struct Seen {
 
 type Nodes = Arc<Mutex<BTreeMap<String, Seen>>>;
 
-/// The nodes and what they told last.
+/// The nodes and their latest samples.
 #[derive(Clone)]
 pub(super) struct Watch {
     access: Access,
     interval: Duration,
     nodes: Nodes,
-    /// What is wrong with the cluster as a whole; `None` before the first status.
+    /// Cluster-wide problems; `None` before the first status.
     problems: Arc<Mutex<Option<Vec<String>>>>,
     looked: Instant,
 }
 
 impl Watch {
-    /// Begins to ask every node of the cluster, so often.
+    /// Starts polling every node at this interval.
     pub(super) fn begin(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
         let access = access.clone();
         let found = all_nodes(&access)?;
@@ -70,12 +70,12 @@ impl Watch {
                 (self.nodes.clone(), self.access.clone(), self.interval);
             let ask = move || keep_asking(&nodes, &access, &address, interval);
             let thread = thread::Builder::new().name("top".to_owned()).stack_size(STACK_BYTES);
-            thread.spawn(ask).context("a thread for a node")?;
+            thread.spawn(ask).context("cannot spawn a polling thread")?;
         }
         Ok(())
     }
 
-    /// Looks for new nodes now and then, in the background: who is asked may hang.
+    /// Discovers new nodes if due. Runs in the background, because the queried node may hang.
     pub(super) fn look_for_nodes(&mut self) {
         if self.looked.elapsed() < LOOK_FOR_NODES {
             return;
@@ -91,11 +91,11 @@ impl Watch {
 
     fn in_background(&self, work: fn(&mut Watch)) {
         let mut watch = self.clone();
-        // Without a thread, what is known has to do.
+        // If no thread can be spawned, keep the current state.
         let _ = thread::Builder::new().name("top-nodes".to_owned()).spawn(move || work(&mut watch));
     }
 
-    /// Asks the sentinels through nodes that answer.
+    /// Queries the sentinels through reachable nodes.
     fn ask_status(&mut self) {
         let mut relays = self.access.named().to_vec();
         let answering = self.rows().into_iter().filter(|row| row.silent.is_none());
@@ -115,7 +115,7 @@ impl Watch {
         *self.problems.lock() = Some(problems);
     }
 
-    /// What is wrong with the cluster as a whole, one line each.
+    /// Cluster-wide problems, one line each.
     pub(super) fn problems(&self) -> Vec<String> {
         self.problems.lock().clone().unwrap_or_default()
     }
@@ -123,12 +123,12 @@ impl Watch {
     /// Waits for the first status until the deadline.
     pub(super) fn await_status(&self, deadline: Instant) {
         if !wait_until(deadline, || self.problems.lock().is_some()) {
-            let unknown = "the cluster's status is unknown: no answer in time".to_owned();
+            let unknown = "the cluster's status is unknown: timed out".to_owned();
             self.problems.lock().get_or_insert(vec![unknown]);
         }
     }
 
-    /// Waits until every node has answered twice or is known not to, but no longer than until then.
+    /// Waits until every node has two samples or an error, or until the deadline.
     pub(super) fn settle(&self, deadline: Instant) {
         let is_told = |seen: &Seen| seen.before.is_some() || seen.silent.is_some();
         while Instant::now() < deadline && !self.nodes.lock().values().all(is_told) {
@@ -136,7 +136,7 @@ impl Watch {
         }
     }
 
-    /// All nodes at this moment.
+    /// The current row of every node.
     pub(super) fn rows(&self) -> Vec<Row> {
         let nodes = self.nodes.lock();
         let samples = nodes.values().filter_map(|seen| seen.now.as_ref());
@@ -154,13 +154,13 @@ impl Watch {
     }
 }
 
-/// The addresses of all nodes, also of those that are down or own no slots.
+/// The addresses of all nodes, including nodes that are down or own no slots.
 fn all_nodes(access: &Access) -> anyhow::Result<Vec<String>> {
     let topology = access.seen_topology()?;
     if topology.is_cluster {
         return Ok(access.nodes()?.into_iter().map(|line| line.address).collect());
     }
-    // A replica does not know the others. If its master is down, it is all that is known.
+    // A replica does not know its siblings. If its master is down, its view is all there is.
     let masters = topology.shards.iter().map(|shard| shard.master.clone()).collect();
     let shards = access.through(masters).seen_topology().unwrap_or(topology).shards.into_iter();
     Ok(shards.flat_map(|shard| [vec![shard.master], shard.replicas].concat()).collect())
@@ -187,7 +187,7 @@ fn keep_asking(nodes: &Nodes, access: &Access, address: &str, interval: Duration
     }
 }
 
-/// All questions at once, on a connection that stays.
+/// Takes a sample with one pipeline on a persistent connection.
 fn ask(access: &Access, address: &str, client: &mut Option<Client>) -> Result<Sample, ClientError> {
     let client = match client {
         Some(client) => client,
@@ -203,7 +203,7 @@ fn ask(access: &Access, address: &str, client: &mut Option<Client>) -> Result<Sa
     for reply in &mut replies {
         match client.receive() {
             Ok(value) => *reply = Some(value),
-            // Older servers, and users without the right, lack some of it.
+            // Older servers and users without permission get errors for some commands.
             Err(error @ ClientError::Refused(..)) => refusal = refusal.or(Some(error)),
             Err(error) => return Err(error),
         }

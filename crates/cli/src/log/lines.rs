@@ -1,10 +1,11 @@
-//! Lines of the log that programs read: `log-format json` and `logfmt`.
+//! Structured log formats: `log-format json` and `logfmt`.
 //!
 //! ```text
 //! {"time":"2026-12-24T18:00:00.123Z","level":"warn","message":"…","node":"10.0.0.1:6379","shard":"shard-1","epoch":3, fields…}
 //! ```
 //!
-//! A line is one event. Its fields are those of the form for people; `event` names events that tell what to do.
+//! Each line is one event, with the same fields as in the legacy format. Actionable events have an
+//! `event` field.
 
 use std::fmt::{self, Write};
 
@@ -16,9 +17,9 @@ use tracing_subscriber::fmt::format::{Format, Full, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Writes lines in the form that is set at the moment.
+/// Formats events in the currently configured format.
 pub(super) struct Lines {
-    /// The form for people.
+    /// The human-readable format.
     pub(super) legacy: Format<Full>,
 }
 
@@ -51,7 +52,7 @@ where
 struct Fields(Vec<(String, Value)>);
 
 impl Fields {
-    /// All that the line says. What the event says itself counts for more than who logs it.
+    /// Returns all fields of the line. The event's own fields override the log context.
     fn line(self, at_ms: i64, level: &str, who: LogContext) -> Vec<(String, Value)> {
         let time = jiff::Timestamp::from_millisecond(at_ms).unwrap_or_default();
         let mut line = vec![
@@ -81,7 +82,7 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Epochs and offsets are numbers that show themselves as text.
+        // Epochs and offsets are numbers, but are recorded through `Debug`.
         let text = format!("{value:?}");
         match text.parse::<u64>() {
             Ok(number) if field.name() != "message" => self.add(field, number),
@@ -113,7 +114,7 @@ impl Visit for Fields {
 fn shown(line: &[(String, Value)], format: LogFormat) -> String {
     let mut text = String::new();
     for (index, (name, value)) in line.iter().enumerate() {
-        // Strings take everything.
+        // Writing to a `String` cannot fail.
         let _infallible = if format == LogFormat::Json {
             let comma = if index == 0 { "{" } else { "," };
             write!(text, "{comma}{}:{value}", Value::from(name.as_str()))

@@ -1,4 +1,4 @@
-//! The log: what is said, and where. A log file that was moved away is begun anew, so that `logrotate` works with or
+//! Log filtering and output. A log file that was moved is reopened, so `logrotate` works with or
 //! without a signal.
 
 mod lines;
@@ -21,13 +21,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use lines::Lines;
 
-/// Libraries whose everyday messages say nothing to an operator.
+/// Dependencies whose routine messages are of no use to operators.
 const TALKATIVE: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 /// Changes the filter of the log.
 static FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
 
-/// Sets the least important messages that are logged.
+/// Sets the minimum log level.
 pub(crate) fn set_log_level(level: &str) {
     if let Some(change) = FILTER.get() {
         change(targets(level));
@@ -46,10 +46,10 @@ fn targets(level: &str) -> Targets {
     Targets::new().with_default(level).with_targets(talkative)
 }
 
-/// Begins the log that the settings say.
+/// Initialises logging from the settings.
 pub(crate) fn begin(settings: &Settings) -> anyhow::Result<()> {
     let (filter, handle) = reload::Layer::new(targets(settings.loglevel));
-    // It fails only where there is no log any more.
+    // Fails only if the subscriber is gone.
     let change = move |targets| drop(handle.reload(targets));
     FILTER.get_or_init(|| Box::new(change));
     slotward_system::set_log_format(settings.log_format);
@@ -70,14 +70,14 @@ pub(crate) fn begin(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where this process serves, as far as its settings say.
+/// This process's address according to its settings.
 fn own_address(settings: &Settings) -> String {
     let announced = [&settings.cluster_announce_ip, &settings.replica_announce_ip];
     let host = announced.into_iter().find(|host| !host.is_empty()).map_or("", String::as_str);
     format!("{host}:{}", settings.own_port())
 }
 
-/// A log file that is looked for at its path with every line.
+/// A log file that checks for rotation on every write.
 struct LogFile {
     path: PathBuf,
     file: File,
@@ -92,7 +92,7 @@ impl LogFile {
 
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // Where no new file can be made, the moved one is better than none.
+        // If no new file can be created, keep writing to the moved one.
         if !slotward_system::is_at(&self.file, &self.path)
             && let Ok(new) = LogFile::open(self.path.clone())
         {
@@ -106,19 +106,20 @@ impl Write for LogFile {
     }
 }
 
-/// Has the process go on when its terminal closes, or when somebody sends SIGHUP to have the log file opened again.
+/// Handles SIGHUP, so that the process survives a closed terminal or a request to reopen the log
+/// file.
 pub(crate) fn outlive_hangups() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut hangups = {
         let _inside = runtime.enter();
         signal(SignalKind::hangup())?
     };
-    // It ends with the process.
+    // The thread runs until the process exits.
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         runtime.block_on(async {
             while hangups.recv().await.is_some() {
-                // This line begins the new file.
-                tracing::info!("Received SIGHUP: the log file is opened again if it was moved");
+                // Logging this line triggers the reopen.
+                tracing::info!("Received SIGHUP: the log file is reopened if it was moved");
             }
         });
     })?;
@@ -138,7 +139,7 @@ mod tests {
         log.write_all(b"one\n").unwrap();
         std::fs::rename(&path, &moved).unwrap();
         log.write_all(b"two\n").unwrap();
-        // What `copytruncate` does.
+        // Simulates `copytruncate`.
         File::create(&path).unwrap();
         log.write_all(b"three\n").unwrap();
         let texts = [&moved, &path].map(|path| std::fs::read_to_string(path).unwrap());

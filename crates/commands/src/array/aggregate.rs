@@ -1,4 +1,4 @@
-//! One number out of many elements.
+//! `AROP`: aggregation over a range of elements.
 
 use std::ops::ControlFlow;
 
@@ -8,7 +8,7 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
 
-/// What is to be made of the elements.
+/// The aggregation to compute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation<'a> {
     Sum,
@@ -21,7 +21,7 @@ enum Operation<'a> {
     Used,
 }
 
-/// What came out.
+/// The result of an aggregation.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Aggregate {
     Count(u64),
@@ -113,7 +113,7 @@ fn join(operation: Operation<'_>, outcome: Aggregate, element: ArrayElement<'_>)
     }
 }
 
-/// The number that an element is, if it is one.
+/// The element's numeric value, if any.
 fn double(element: ArrayElement<'_>) -> Option<f64> {
     match element {
         ArrayElement::Int(number) => Some(number as f64),
@@ -122,7 +122,7 @@ fn double(element: ArrayElement<'_>) -> Option<f64> {
     }
 }
 
-/// The same without what stands behind the point, if it has 64 bits.
+/// The element's numeric value truncated to an integer, if it fits an `i64`.
 fn integer(element: ArrayElement<'_>) -> Option<i64> {
     match element {
         ArrayElement::Int(number) => Some(number),
@@ -146,7 +146,7 @@ fn format_17(number: f64) -> String {
     }
     let scientific = format!("{number:.16e}");
     let (mantissa, exponent) = scientific.split_once('e').expect("it has an exponent");
-    let exponent: i32 = exponent.parse().expect("which is a number");
+    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let without_zeros = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text.to_owned(),
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn numbers_print_as_c_prints_them() {
-        // What printf("%.17g") of the C library gives.
+        // Expected values come from C's printf("%.17g").
         for (number, want) in [
             (60.0, "60"),
             (0.1, "0.10000000000000001"),

@@ -11,17 +11,17 @@ use super::{parse_index, reply_element};
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// Most predicates, and bytes of a regular expression, that one command may have.
+/// Maximum number of predicates per command, and maximum length of a regex.
 const PREDICATES_MAX: usize = 250;
 const EXPRESSION_BYTES_MAX: usize = 2048;
-/// Memory that the programs of one command's regular expressions may take together; the tables that
-/// they are run with may take as much again.
+/// Memory limit for all compiled regexes of one command. Their DFA caches may use the same amount
+/// again.
 const PROGRAMS_BYTES_MAX: usize = 4 << 20;
-/// What one of them may take at most, and may always.
+/// Upper and lower bounds of the per-regex memory limit.
 const PROGRAM_BYTES_MAX: usize = 256 << 10;
 const PROGRAM_BYTES_MIN: usize = 16 << 10;
 
-/// A predicate as it was given.
+/// A predicate before compilation.
 enum Asked<'a> {
     Exact(&'a [u8]),
     Part(&'a [u8]),
@@ -29,12 +29,12 @@ enum Asked<'a> {
     Expression(&'a [u8]),
 }
 
-/// A predicate, ready to be asked of many elements.
+/// A compiled predicate.
 enum Predicate<'a> {
     Exact(&'a [u8]),
     ExactNoCase(&'a [u8]),
     Part(Finder<'a>),
-    /// Looks for text in lower case.
+    /// Searches for a lowercased needle.
     PartNoCase(Finder<'static>),
     Glob(&'a [u8]),
     GlobNoCase(&'a [u8]),
@@ -42,7 +42,7 @@ enum Predicate<'a> {
 }
 
 impl Predicate<'_> {
-    /// Whether the text fulfils it. `lower` has room for the text in lower case.
+    /// Whether `text` matches. `lower` is a scratch buffer for lowercasing.
     fn holds(&self, text: &[u8], lower: &mut Vec<u8>) -> bool {
         match self {
             Predicate::Exact(want) => text == *want,
@@ -60,7 +60,7 @@ impl Predicate<'_> {
     }
 }
 
-/// What an `ARGREP` says behind its range.
+/// The predicates and options of `ARGREP`.
 struct Query<'a> {
     predicates: Vec<Asked<'a>>,
     all: bool,
@@ -138,7 +138,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// A regular expression over bytes, in time linear to the text: it has no references back.
+/// Compiles a byte regex. Matching takes linear time, so backreferences are unsupported.
 fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex, CmdError> {
     if text.is_empty() {
         return Err(CmdError::text("ERR regular expression is empty"));
@@ -149,7 +149,7 @@ fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex,
     RegexBuilder::new(std::str::from_utf8(text).map_err(|_| invalid("it is not UTF-8"))?)
         .unicode(false)
         .case_insensitive(no_case)
-        // As in POSIX: a point is any byte, and lines mean nothing.
+        // As in POSIX, a dot matches any byte, including a newline.
         .dot_matches_new_line(true)
         .size_limit(program_bytes)
         .dfa_size_limit(program_bytes)
@@ -162,10 +162,10 @@ fn invalid(why: &str) -> CmdError {
     CmdError::Other(format!("ERR invalid regular expression: {why}").into())
 }
 
-/// What a client is told whose expression was not taken: in one line.
+/// Converts a regex error to a single-line error reply.
 fn refusal(error: &regex::Error) -> CmdError {
     let text = error.to_string();
-    // A syntax error is a drawing of the place with the reason in its last line.
+    // Syntax errors span several lines; the last one has the reason.
     let why = text.lines().last().unwrap_or_default();
     match why.strip_prefix("error: ").unwrap_or(why) {
         "backreferences are not supported" => {
@@ -175,7 +175,7 @@ fn refusal(error: &regex::Error) -> CmdError {
     }
 }
 
-/// One end of the range: an index, or a word for the first or the last one that there can be.
+/// Parses a range bound: an index, `-` or `+`.
 fn bound(text: &[u8]) -> Result<u64, CmdError> {
     match text {
         b"-" => Ok(0),

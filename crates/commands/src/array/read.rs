@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_integer;
 
-/// Most places that one `ARGETRANGE` replies.
+/// Maximum number of positions in an `ARGETRANGE` reply.
 const RANGE_MAX: u64 = 1_000_000;
 
 pub(super) fn arget(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -121,7 +121,7 @@ pub(super) fn arlastitems(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.array(0);
         return Ok(());
     };
-    // Backwards from the newest, and from the beginning on to the end, as in a ring.
+    // Walk backwards from the newest element, wrapping around at index 0.
     let before = |at: &u64| Some(at.checked_sub(1).unwrap_or(array.len() - 1));
     let count = count.min(array.count()) as usize;
     let mut places: Vec<u64> = std::iter::successors(Some(newest), before).take(count).collect();
@@ -147,7 +147,8 @@ pub(super) fn arinfo(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("len", array.len()),
         ("next-insert-index", array.next_index().unwrap_or(0)),
         ("slices", layout.slices),
-        // Slices are found in a tree, which has one level and no room to spare.
+        // Slices are indexed by a tree, reported as a single-level directory without spare
+        // capacity.
         ("directory-size", layout.slices),
         ("super-dir-entries", 0),
         ("slice-size", layout.slice_size),

@@ -1,4 +1,4 @@
-//! Rows of the family.
+//! Command table for arrays.
 
 use super::{aggregate, grep, read, write};
 use crate::arg::Arg;
@@ -83,11 +83,11 @@ const READ_ONLY: &[Keys] = &[Keys::at(1, Access::READ)];
 const CHANGED: &[Keys] = &[Keys::at(1, Access::CHANGE)];
 const TRIMMED: &[Keys] = &[Keys::at(1, Access::TRIM)];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[KEY, INDEX, VALUES],
-        summary: "Sets neighbouring elements of an array and tells how many are new.",
+        summary: "Sets consecutive array elements and returns the number added.",
         complexity: PER_VALUE,
         script: "> ARSET a 0 hello\n1\n> ARSET a 2 x y z\n3\n> ARSET a 2 1 2.50\n0\n> ARMGET a 0 1 2 3 4\n\
             1) hello\n2) (nil)\n3) 1\n4) 2.50\n5) z\n> ARSET a -1 x\n(error) ERR invalid array index\n\
@@ -99,7 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, Arg::block("data", &[INDEX, Arg::string("value")]).multiple()],
-        summary: "Sets elements of an array and tells how many are new.",
+        summary: "Sets array elements by index and returns the number added.",
         complexity: "O(N) with the number of pairs.",
         script: "> ARMSET a 0 alpha 5 beta 100 gamma\n3\n> ARMSET a 5 b 5 c\n0\n> ARGET a 5\nc\n\
             > ARMSET a 1 x x y\n(error) ERR invalid array index\n> ARGET a 1\n(nil)\n\
@@ -123,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, START, END],
-        summary: "Returns every place of a range of an array, also those without an element.",
+        summary: "Returns a range of an array, with nil for empty positions.",
         complexity: "O(N) with the length of the range, which is at most a million.",
         script: "> ARMSET a 0 x 1 y 3 z\n3\n> ARGETRANGE a 0 4\n1) x\n2) y\n3) (nil)\n4) z\n5) (nil)\n\
             > ARGETRANGE a 3 1\n1) z\n2) (nil)\n3) y\n> ARGETRANGE absent 1 2\n1) (nil)\n2) (nil)\n\
@@ -142,7 +142,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, Arg::string("start"), Arg::string("end"), PREDICATE, GREP_OPTIONS],
-        summary: "Searches a range of an array for elements that fulfil one or all of the predicates.",
+        summary: "Searches a range of an array for elements that match any or all of the predicates.",
         complexity: "O(N * P) with the bytes in the range and the number of predicates.",
         script: "> ARMSET log 0 'boot: ok' 1 'warn: disk' 2 'ERROR: cpu' 3 'info: ready' 4 'error: net'\n\
             5\n> ARGREP log - + MATCH error NOCASE\n1) 2\n2) 4\n\
@@ -158,7 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, START, END, OPERATION],
-        summary: "Makes one number of the elements in a range of an array.",
+        summary: "Aggregates the elements in a range of an array.",
         complexity: ELEMENTS_IN_RANGE,
         script: "> ARMSET a 0 10 1 20 2 30.5 9 word\n4\n> AROP a 0 9 SUM\n60.5\n> AROP a 0 9 MIN\n10\n\
             > AROP a 9 0 MAX\n30.5\n> AROP a 0 9 MATCH 10\n1\n> AROP a 0 9 USED\n4\n\
@@ -171,21 +171,21 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY],
-        summary: "Tells how long an array is: its highest index that has an element, and one.",
+        summary: "Returns an array's length: its highest used index plus one.",
         script: "> ARMSET a 0 x 1000000 y\n2\n> ARLEN a\n1000001\n> ARLEN absent\n0\n\
             > ARSET a 18446744073709551614 z\n1\n> ARLEN a\n18446744073709551615\n",
         ..array_command("arlen", Arity::Exactly(2), READ_FAST, read::arlen)
     },
     Command {
         args: &[KEY],
-        summary: "Tells how many elements an array has.",
+        summary: "Counts the elements of an array.",
         script: "> ARMSET a 0 x 1000000 y\n2\n> ARCOUNT a\n2\n> ARCOUNT absent\n0\n",
         ..array_command("arcount", Arity::Exactly(2), READ_FAST, read::arcount)
     },
     Command {
         keys: TRIMMED,
         args: &[KEY, INDEX.multiple()],
-        summary: "Removes elements of an array and tells how many there were.",
+        summary: "Removes elements of an array and returns the number removed.",
         complexity: "O(N) with the number of indexes.",
         script: "> ARSET a 0 x y z\n3\n> ARDEL a 1 1 7\n1\n> ARDEL a 0 x\n\
             (error) ERR invalid array index\n> ARDEL a 0 2\n2\n> EXISTS a\n0\n> ARDEL a 0\n0\n",
@@ -194,7 +194,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: TRIMMED,
         args: &[KEY, Arg::block("range", &[START, END]).multiple()],
-        summary: "Removes the elements in ranges of an array and tells how many there were.",
+        summary: "Removes the elements in ranges of an array and returns the number removed.",
         complexity: "O(N) with the number of elements in the ranges.",
         script: "> ARSET a 0 v w x y z\n5\n> ARDELRANGE a 3 1 2 3\n3\n> ARSCAN a 0 9\n1) 1) 0\n   2) v\n\
             2) 1) 4\n   2) z\n> ARDELRANGE a 5 18446744073709551614\n0\n> ARDELRANGE a 0 1 2\n\
@@ -204,7 +204,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, VALUES],
-        summary: "Appends elements to an array and tells the index of the last one.",
+        summary: "Appends elements to an array and returns the index of the last one.",
         complexity: PER_VALUE,
         script: "> ARINSERT a x\n0\n> ARINSERT a y z\n2\n> ARGET a 1\ny\n> ARSEEK a \
             18446744073709551614\n1\n> ARINSERT a p q\n(error) ERR insert index overflow\n\
@@ -214,9 +214,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, Arg::integer("size"), VALUES],
-        summary: "Appends elements to an array that is a ring of so many places, over the oldest ones.",
-        complexity: "O(N) with the number of values; when the ring gets another size, and with its \
-            elements.",
+        summary: "Appends elements to an array used as a ring buffer, overwriting the oldest.",
+        complexity: "O(N) with the number of values; resizing the ring is linear in its elements.",
         script: "> ARRING a 3 v0 v1 v2\n2\n> ARRING a 3 v3\n0\n> ARGETRANGE a 0 2\n1) v3\n2) v1\n3) v2\n\
             > ARLASTITEMS a 3\n1) v1\n2) v2\n3) v3\n> ARRING a 5 v4\n3\n> ARGETRANGE a 0 4\n1) v1\n\
             2) v2\n3) v3\n4) v4\n5) (nil)\n> ARRING a 2 v5\n0\n> ARGETRANGE a 0 2\n1) v5\n2) v4\n\
@@ -226,7 +225,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, Arg::integer("count"), Arg::word("rev", "REV").optional()],
-        summary: "Returns the elements that were appended to an array last.",
+        summary: "Returns the most recently appended elements of an array.",
         complexity: "O(N) with the number of elements returned.",
         script: "> ARINSERT a x y z\n2\n> ARLASTITEMS a 2\n1) y\n2) z\n> ARLASTITEMS a 9 REV\n1) z\n2) y\n\
             3) x\n> ARDEL a 1\n1\n> ARLASTITEMS a 2\n1) (nil)\n2) z\n> ARLASTITEMS a 0\n(empty array)\n\
@@ -236,14 +235,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY],
-        summary: "Tells at which index the next element will be appended to an array.",
+        summary: "Returns an array's next append index.",
         script: "> ARNEXT a\n0\n> ARINSERT a x y\n1\n> ARNEXT a\n2\n> ARSET a 9 z\n1\n> ARNEXT a\n2\n\
             > ARSEEK a 18446744073709551615\n1\n> ARNEXT a\n(nil)\n",
         ..array_command("arnext", Arity::Exactly(2), READ_FAST, read::arnext)
     },
     Command {
         args: &[KEY, INDEX],
-        summary: "Sets at which index the next element will be appended to an array.",
+        summary: "Sets an array's next append index.",
         script: "> ARINSERT a x y\n1\n> ARSEEK a 10\n1\n> ARINSERT a z\n10\n> ARSEEK a 0\n1\n\
             > ARINSERT a w\n0\n> ARSEEK absent 3\n0\n> ARSEEK a 18446744073709551616\n\
             (error) ERR invalid array index\n",
@@ -251,7 +250,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[KEY, Arg::word("full", "FULL").optional()],
-        summary: "Tells how an array is kept.",
+        summary: "Returns an array's size and storage layout.",
         complexity: "O(N) with the number of slices.",
         tips: &["nondeterministic_output"],
         script: "> ARMSET a 0 x 1 y 100 z\n3\n> ARINSERT a w\n0\n> ARINFO a\n 1) count\n 2) 3\n 3) len\n\

@@ -1,4 +1,4 @@
-//! What goes beyond one command.
+//! Array tests that span several commands.
 
 use slotward_resp::Protocol;
 

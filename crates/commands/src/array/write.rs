@@ -11,7 +11,7 @@ use crate::number::parse_integer;
 const INDEX_OVERFLOW: CmdError = CmdError::text("ERR array index overflow");
 const INSERT_OVERFLOW: CmdError = CmdError::text("ERR insert index overflow");
 
-/// Refuses what would not fit among the arguments from `at` on, every `step`th of which is a value.
+/// Rejects oversized values. Checks every `step`th argument starting at `at`.
 fn check_values(call: &Call<'_>, at: usize, step: usize) -> Result<(), CmdError> {
     let mut values = call.argv.from(at).iter().step_by(step);
     if values.any(|value| value.len() > Array::ELEMENT_BYTES_MAX) {
@@ -20,12 +20,12 @@ fn check_values(call: &Call<'_>, at: usize, step: usize) -> Result<(), CmdError>
     Ok(())
 }
 
-/// The index of the last of `count` elements from `first` on, if there is such an index.
+/// Returns the last of `count` indexes starting at `first`, or `None` on overflow.
 fn last_of(first: u64, count: usize) -> Option<u64> {
     first.checked_add(count as u64 - 1).filter(|last| *last <= Array::INDEX_MAX)
 }
 
-/// Says what so many writes have done.
+/// Records `count` changes and emits the keyspace event.
 fn written(call: &mut Call<'_>, key: &Key<'_>, event: &'static str, count: usize) {
     call.effects.changed(count as u64);
     call.notify(EventClass::ARRAY, event, key.bytes);
@@ -134,7 +134,7 @@ pub(super) fn arring(call: &mut Call<'_>) -> Result<(), CmdError> {
     array.make_ring(size);
     let mut at = 0;
     for value in values.iter() {
-        // The index behind the highest one is a number too.
+        // Cannot overflow: `INDEX_MAX + 1` fits a `u64`.
         at = array.cursor().map_or(0, |cursor| cursor + 1) % size;
         array.set(at, value);
         array.set_cursor(Some(at));
@@ -146,7 +146,7 @@ pub(super) fn arring(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 pub(super) fn arseek(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    // One more than an index can be: then there is no place to append to.
+    // May be `INDEX_MAX + 1`, after which appends fail.
     let next = parse_unsigned(call.arg(2)).ok_or(BAD_INDEX)?;
     let Some(array) = call.db.array_mut(&key)? else {
         call.reply.integer(0);

@@ -1,18 +1,17 @@
-//! Places on the globe as sorted-set scores, distances, and the cells of the grid that a search has
-//! to look at.
+//! Geohash encoding, distances, and the grid cells that a search must scan.
 //!
-//! A score is a geohash of 52 bits: the longitude's and the latitude's bits by turns, longitude
-//! first, so that places near each other mostly have scores near each other.
+//! A score is a 52-bit geohash: longitude and latitude bits interleaved, longitude first, so nearby
+//! points usually have nearby scores.
 
 use std::f64::consts::PI;
 
 use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, gather, spread};
 
-/// Half the circumference as the Mercator projection has it, in metres.
+/// Half the circumference in the Mercator projection, in metres.
 const MERCATOR_MAX: f64 = 20_037_726.37;
 
 const LONGITUDES: Span = Span { min: -180.0, max: 180.0 };
-/// As far as the Mercator projection goes (EPSG:900913).
+/// Latitude limits of the Mercator projection (EPSG:900913).
 const LATITUDES: Span = Span { min: -LATITUDE_MAX, max: LATITUDE_MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -26,7 +25,8 @@ impl Span {
         (self.min..=self.max).contains(&value)
     }
 
-    /// Which of 2^steps parts the value is in. The end itself is beyond the last one, as in Redis.
+    /// Returns which of the 2^steps intervals contains `value`. The upper bound maps past the last
+    /// one, as in Redis.
     fn part_of(self, value: f64, steps: u32) -> u64 {
         let share = (value - self.min) / (self.max - self.min);
         (share * (1u64 << steps) as f64) as u64 & 0xffff_ffff
@@ -39,7 +39,7 @@ impl Span {
     }
 }
 
-/// A place: longitude and latitude in degrees.
+/// Longitude and latitude in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Place {
     pub(super) longitude: f64,
@@ -47,17 +47,17 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Whether the place can be kept.
+    /// Whether the coordinates are in the supported range.
     pub(super) fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
     }
 
-    /// The score that stands for the place.
+    /// Encodes the point as a score.
     pub(super) fn score(self) -> u64 {
         Cell::of(self, BITS).bits()
     }
 
-    /// The place that a score stands for: the middle of its cell.
+    /// Decodes a score to the center of its cell.
     pub(super) fn of_score(score: f64) -> Place {
         let cell = Cell::of_bits(score as u64);
         let (longitudes, latitudes) = cell.spans();
@@ -68,8 +68,8 @@ impl Place {
         }
     }
 
-    /// The geohash of eleven characters that other systems know. They span the latitudes from pole
-    /// to pole; the last character would have less than one bit and is always 0.
+    /// Returns the standard 11-character geohash, whose latitudes span pole to pole. There are too
+    /// few bits for the last character, so it is always 0.
     pub(super) fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let longitude = LONGITUDES.part_of(self.longitude, BITS);
@@ -81,7 +81,7 @@ impl Place {
         })
     }
 
-    /// Metres to another place, on the sphere.
+    /// Great-circle distance to `other`, in metres.
     ///
     /// Rounds in the same order as Redis, so it does not use [`slotward_types::geo::distance`].
     pub(super) fn distance(self, other: Place) -> f64 {
@@ -109,7 +109,7 @@ fn degrees(radians: f64) -> f64 {
     radians / (PI / 180.0)
 }
 
-/// The bits of both numbers by turns, the latitude's lowest first.
+/// Interleaves the bits, with the latitude in the lowest bit.
 fn interleave(longitude: u64, latitude: u64) -> u64 {
     spread(latitude) | spread(longitude) << 1
 }
@@ -144,9 +144,9 @@ impl Cell {
         (longitudes, LATITUDES.part(self.latitude, self.steps))
     }
 
-    /// The cell so many cells to the east and to the north, around the globe if need be.
+    /// Returns the cell offset by `east` and `north` cells, wrapping around the globe.
     fn moved(self, east: i64, north: i64) -> Cell {
-        // The very end of a span is beyond the last cell and stays there, as its scores do.
+        // A span's upper bound maps past the last cell. Do not wrap it, since its scores do not.
         let step = |index: u64, by: i64| match by {
             0 => index,
             _ => index.wrapping_add_signed(by) & ((1 << self.steps) - 1),
@@ -158,21 +158,21 @@ impl Cell {
         }
     }
 
-    /// The scores of the places in the cell: from the first on, below the second.
+    /// The cell's half-open score range.
     pub(super) fn scores(self) -> (f64, f64) {
         let shift = 2 * (BITS - self.steps);
         ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
     }
 }
 
-/// What a search covers. Lengths are in metres.
+/// The shape of a search. Lengths are in metres.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Shape {
-    /// All within a distance of the middle.
+    /// A circle around the center.
     Circle { radius: f64 },
-    /// A rectangle around the middle.
+    /// A rectangle around the center.
     Rectangle { width: f64, height: f64 },
-    /// All inside of a closed line through these places.
+    /// A polygon with these vertices.
     Polygon(Vec<Place>),
 }
 
@@ -190,14 +190,14 @@ impl Shape {
     }
 }
 
-/// A shape somewhere.
+/// A shape and its center.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Area {
     pub(super) middle: Place,
     pub(super) shape: Shape,
 }
 
-/// A part of the globe between meridians and parallels.
+/// A bounding box.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     longitudes: Span,
@@ -205,7 +205,7 @@ struct Bounds {
 }
 
 impl Area {
-    /// A polygon; its middle is that of its corners, on the sphere.
+    /// Creates a polygon centered on the spherical centroid of its vertices.
     pub(super) fn polygon(corners: Vec<Place>) -> Area {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &corners {
@@ -214,7 +214,7 @@ impl Area {
             y += north.cos() * east.sin();
             z += north.sin();
         }
-        // Not `hypot`: the C library's newest one would be needed for it alone.
+        // Avoid `hypot`, which would raise the minimum C library version.
         let middle = Place {
             longitude: degrees(y.atan2(x)),
             latitude: degrees(z.atan2((x * x + y * y).sqrt())).clamp(LATITUDES.min, LATITUDES.max),
@@ -222,7 +222,7 @@ impl Area {
         Area { middle, shape: Shape::Polygon(corners) }
     }
 
-    /// How far the place is from the middle, in metres, if it is within the area.
+    /// Returns the point's distance from the center in metres, if it is within the area.
     pub(super) fn distance_within(&self, place: Place) -> Option<f64> {
         let is_within = match &self.shape {
             Shape::Circle { radius } => {
@@ -239,7 +239,7 @@ impl Area {
         is_within.then(|| self.middle.distance(place))
     }
 
-    /// The cells that together hold the area, each once, in the order in which Redis visits them.
+    /// Returns the distinct cells that cover the area, in Redis's order.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let bounds = self.bounds();
         let mut steps = steps_for(self.reach(), self.middle.latitude);
@@ -258,7 +258,7 @@ impl Area {
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
         {
             let neighbour = cell.moved(east, north);
-            // Around the globe in a coarse grid, neighbours on both sides are one.
+            // In a coarse grid, opposite neighbours can wrap around to the same cell.
             if (steps < 2 || reaches(cell, bounds, east, north)) && !cells.contains(&neighbour) {
                 cells.push(neighbour);
             }
@@ -266,7 +266,7 @@ impl Area {
         cells
     }
 
-    /// Metres from the middle to the farthest place.
+    /// Distance from the center to the farthest point, in metres.
     fn reach(&self) -> f64 {
         match &self.shape {
             Shape::Circle { radius } => *radius,
@@ -295,7 +295,7 @@ impl Area {
         };
         let Place { longitude, latitude } = self.middle;
         let north = degrees(height / EARTH_RADIUS);
-        // Meridians come together towards the poles, so the side that is nearer to one counts.
+        // Meridians converge towards the poles, so use the edge nearer to a pole.
         let nearer = if latitude < 0.0 { latitude - north } else { latitude + north };
         let east = degrees(width / EARTH_RADIUS / radians(nearer).cos());
         Bounds {
@@ -305,7 +305,7 @@ impl Area {
     }
 }
 
-/// Whether a ray from the place to the east crosses the closed line an odd number of times.
+/// Point-in-polygon test by ray casting (even-odd rule).
 fn is_inside(corners: &[Place], place: Place) -> bool {
     let previous = corners.iter().cycle().skip(corners.len().saturating_sub(1));
     let crossed = previous.zip(corners).filter(|(a, b)| {
@@ -318,7 +318,7 @@ fn is_inside(corners: &[Place], place: Place) -> bool {
     crossed.count() % 2 == 1
 }
 
-/// How fine the grid may be so that a cell and its neighbours hold all within `reach` metres.
+/// Returns the finest precision at which a cell and its neighbours cover `radius` metres.
 fn steps_for(mut reach: f64, latitude: f64) -> u32 {
     if reach == 0.0 {
         return BITS;
@@ -419,7 +419,7 @@ mod tests {
             radius in 1.0..500_000.0f64,
             (east, north) in (-1.0..1.0f64, -1.0..1.0f64),
         ) {
-            // What crosses the meridian of 180 degrees is not found, as in Redis.
+            // Searches do not cross the antimeridian, as in Redis.
             prop_assume!(middle.longitude.abs() < 140.0 && middle.latitude.abs() < 70.0);
             let other = Place {
                 longitude: middle.longitude + degrees(east * radius / EARTH_RADIUS),

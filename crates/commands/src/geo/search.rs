@@ -1,4 +1,4 @@
-//! Searches: what is in a circle, a box or a polygon.
+//! Searches within a circle, box or polygon.
 
 use slotward_keyspace::{Key, ScoreBound, SortedSet, Value};
 use slotward_resp::Args;
@@ -9,21 +9,21 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
-/// How the commands of the family differ.
+/// The argument layout of a geo search command.
 #[derive(Debug, Clone, Copy)]
 struct Form {
     /// The command's name in its errors.
     name: &'static str,
     /// Index of the key that is searched.
     source: usize,
-    /// Where the options begin.
+    /// Index of the first option.
     options: usize,
     start: Start,
     /// Whether `STORE` and `STOREDIST` are options.
     may_store: bool,
 }
 
-/// How the middle and the shape are given.
+/// The syntax for the center and shape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
     /// As longitude, latitude, radius, unit.
@@ -80,8 +80,7 @@ pub(super) fn member_store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> 
     store_key(argv, BY_MEMBER.options, found)
 }
 
-/// Finds the key after `STORE` or `STOREDIST`; of several the last counts. Reads options as
-/// [`Search::option`] does.
+/// Finds the key after the last `STORE` or `STOREDIST`. Parses options as [`Search::option`] does.
 fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bool {
     let (mut index, mut store) = (options, None);
     while let Some(word) = argv.get(index) {
@@ -98,7 +97,7 @@ fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bo
     true
 }
 
-/// What the middle is.
+/// The source of the search center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum From {
     Member,
@@ -111,15 +110,15 @@ enum Order {
     Descending,
 }
 
-/// What a command asks for.
+/// A parsed search request.
 #[derive(Debug)]
 struct Search {
     form: Form,
-    /// Unknown if it is a member's and there is no source.
+    /// `None` if the center is a member and the source key does not exist.
     middle: Option<Place>,
     from: Option<From>,
     shape: Option<Shape>,
-    /// Metres in the unit of the reply.
+    /// Metres per unit of the reply.
     metres: f64,
     with_distance: bool,
     with_hash: bool,
@@ -127,15 +126,15 @@ struct Search {
     order: Option<Order>,
     count: Option<usize>,
     any: bool,
-    /// Index of the key that the result is stored at.
+    /// Index of the destination key.
     store: Option<usize>,
     store_distances: bool,
 }
 
-/// A member that was found.
+/// A matching member.
 struct Found {
     member: Vec<u8>,
-    /// Metres from the middle.
+    /// Distance from the center in metres.
     distance: f64,
     score: f64,
     place: Place,
@@ -168,7 +167,7 @@ impl Search {
                 search.middle = Some(place(call, 2)?);
                 search.set_circle(call, 4)?;
             }
-            // Without a source, what is asked for is read no further than the options need.
+            // If the source key is missing, only the options are parsed.
             Start::Member if !exists => {}
             Start::Member => {
                 search.middle = Some(place_of_member(call, source, 2)?);
@@ -184,7 +183,7 @@ impl Search {
         Ok(search)
     }
 
-    /// Reads the option at `index`; how many arguments it has.
+    /// Parses the option at `index` and returns its number of arguments.
     fn option(
         &mut self,
         call: &mut Call<'_>,
@@ -248,13 +247,13 @@ impl Search {
         Ok(0)
     }
 
-    /// Whether the middle may be given so: an option may be repeated, but not mixed with another,
-    /// nor with a polygon, which has its own middle.
+    /// Whether this center option is allowed. It may be repeated, but not combined with the other
+    /// one or with a polygon, which has its own center.
     fn may_be_from(&self, from: From) -> bool {
         self.from.is_none_or(|old| old == from) && self.may_be(|shape| !shape.is_polygon())
     }
 
-    /// Whether a shape like this may be given.
+    /// Whether the shape is unset or satisfies `like`.
     fn may_be(&self, like: impl Fn(&Shape) -> bool) -> bool {
         self.shape.as_ref().is_none_or(like)
     }
@@ -293,7 +292,7 @@ impl Search {
         Ok(1 + count * 2)
     }
 
-    /// Refuses what does not go together.
+    /// Rejects incompatible options.
     fn check(&self) -> Result<(), CmdError> {
         let name = self.form.name;
         let with = self.with_distance || self.with_hash || self.with_place;
@@ -337,7 +336,7 @@ impl Search {
         self.sorted(found)
     }
 
-    /// The wanted ones in the wanted order: with a count those that are nearest.
+    /// Sorts and truncates the matches. `COUNT` without `ANY` defaults to nearest first.
     fn sorted(&self, mut found: Vec<Found>) -> Vec<Found> {
         let nearest = self.count.filter(|_| !self.any).map(|_| Order::Ascending);
         match self.order.or(nearest) {

@@ -1,7 +1,6 @@
-//! `HIMPORT`: hashes whose fields are named once for a connection, and then only their values.
+//! `HIMPORT`: a connection declares field names once, then sends only values.
 //!
-//! A fieldset belongs to the connection that prepared it. Replicas never hear of it: they get the
-//! hashes.
+//! A fieldset belongs to the connection that prepared it. Only the resulting hashes are replicated.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +17,15 @@ use crate::settings::DataSettings;
 
 const NAME: Arg = Arg::string("fieldset-name");
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[HIMPORT, HSETC];
 
-/// How Redis tells its replicas of `HIMPORT SET`: all names, then all values.
+/// The form in which Redis propagates `HIMPORT SET`: all field names, then all values.
 const HSETC: Command = Command {
     keys: &[Keys::at(1, Access::OVERWRITE)],
     args: &[Arg::key("key"), Arg::string("field").multiple(), Arg::string("value").multiple()],
     since: "8.10.0",
-    summary: "Makes the key a hash of these fields, whose values follow them. Internal.",
+    summary: "Creates or replaces a hash from field names followed by their values. Internal.",
     complexity: "O(N) with the number of fields.",
     run: Run::Data(hsetc),
     script: "> HSETC k name age ann 30\nOK\n> HGETALL k\n1) name\n2) ann\n3) age\n4) 30\n\
@@ -36,13 +35,13 @@ const HSETC: Command = Command {
 
 const HIMPORT: Command = Command {
     since: "8.10.0",
-    summary: "Makes hashes whose fields have been named before.",
+    summary: "Imports hashes using prepared fieldsets.",
     complexity: "Depends on subcommand.",
     subcommands: &[
         Command {
             args: &[NAME, Arg::string("field").multiple()],
             since: "8.10.0",
-            summary: "Names fields, in the order in which this connection will give their values.",
+            summary: "Prepares a fieldset, an ordered list of field names, on this connection.",
             complexity: "O(N*log(N)) with the number of fields.",
             run: Run::Data(prepare),
             script: "> HIMPORT PREPARE u name age\nOK\n> HIMPORT PREPARE u a b a\n\
@@ -53,7 +52,7 @@ const HIMPORT: Command = Command {
             keys: &[Keys::at(2, Access::OVERWRITE)],
             args: &[Arg::key("key"), NAME, Arg::string("value").multiple()],
             since: "8.10.0",
-            summary: "Makes the key a hash of the fields named before, with these values.",
+            summary: "Creates or replaces a hash from a prepared fieldset and values.",
             complexity: "O(N) with the number of fields.",
             run: Run::Data(set),
             script: "> HIMPORT PREPARE u name age\nOK\n> HIMPORT SET k u ann 30\nOK\n\
@@ -65,7 +64,7 @@ const HIMPORT: Command = Command {
         Command {
             args: &[NAME],
             since: "8.10.0",
-            summary: "Forgets the fields named under a name.",
+            summary: "Discards a prepared fieldset.",
             complexity: "O(N) with the number of fieldsets of the connection.",
             run: Run::Data(discard),
             script: "> HIMPORT PREPARE u name age\nOK\n> HIMPORT DISCARD u\n1\n> HIMPORT DISCARD u\n0\n",
@@ -73,7 +72,7 @@ const HIMPORT: Command = Command {
         },
         Command {
             since: "8.10.0",
-            summary: "Forgets all fields named on this connection.",
+            summary: "Discards all fieldsets of this connection.",
             complexity: "O(N) with the number of fieldsets of the connection.",
             run: Run::Data(discard_all),
             script: "> HIMPORT PREPARE u a\nOK\n> HIMPORT PREPARE v a\nOK\n> HIMPORT DISCARDALL\n2\n",
@@ -83,23 +82,23 @@ const HIMPORT: Command = Command {
     ..hash_command("himport", Arity::AtLeast(2), Flags::NONE)
 };
 
-/// What a connection has prepared. Costs a pointer until it does.
+/// A connection's prepared fieldsets. Only one pointer in size until first used.
 #[derive(Debug, Default)]
 pub struct Fieldsets(Option<Box<Prepared>>);
 
 #[derive(Debug, Default)]
 struct Prepared {
     sets: BTreeMap<Box<[u8]>, Fields>,
-    /// What all names and fields take, about.
+    /// Approximate memory used by all names and fields.
     bytes: usize,
 }
 
 type Fields = Box<[Box<[u8]>]>;
 
-/// What the fieldsets of one connection may take, in bytes: it is memory that no policy frees.
+/// Maximum size of a connection's fieldsets, in bytes. Eviction cannot reclaim this memory.
 const BYTES_MAX: usize = 16 << 20;
 
-/// What a fieldset counts for.
+/// The accounted size of a fieldset.
 fn bytes_of(name: &[u8], fields: &[Box<[u8]>]) -> usize {
     let overhead = size_of::<Box<[u8]>>();
     let fields: usize = fields.iter().map(|field| field.len() + overhead).sum();
@@ -107,7 +106,7 @@ fn bytes_of(name: &[u8], fields: &[Box<[u8]>]) -> usize {
 }
 
 impl Fieldsets {
-    /// Forgets all; how many there were.
+    /// Removes all fieldsets and returns their number.
     pub fn clear(&mut self) -> usize {
         self.0.take().map_or(0, |prepared| prepared.sets.len())
     }
@@ -116,12 +115,12 @@ impl Fieldsets {
         self.0.as_ref()?.sets.get(name)
     }
 
-    /// Keeps a fieldset in place of one of that name; false if there is no room.
+    /// Inserts or replaces a fieldset. Returns false if that would exceed the size limit.
     fn insert(&mut self, name: &[u8], fields: Fields) -> bool {
         let prepared = self.0.get_or_insert_default();
         let bytes = bytes_of(name, &fields);
         let old = prepared.sets.get(name).map_or(0, |old| bytes_of(name, old));
-        assert!(old <= prepared.bytes, "what is kept was counted");
+        assert!(old <= prepared.bytes, "stored fieldsets are accounted for");
         if prepared.bytes - old + bytes > BYTES_MAX {
             return false;
         }
@@ -182,7 +181,7 @@ fn hsetc(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Makes the key a hash of these fields, whatever it held before.
+/// Creates or replaces the hash at `key`. Fails if the key has another type.
 fn make(
     db: &mut Db<'_>,
     settings: &DataSettings,

@@ -1,20 +1,20 @@
-//! All registers of a dense sketch at once.
+//! Bulk merging of dense registers.
 #![allow(unsafe_code)]
 
 use super::sketch::{REGISTERS, Registers};
 
-/// What the registers take, with six bits each.
+/// Size of the packed 6-bit registers.
 pub(super) const BYTES: usize = REGISTERS * 6 / 8;
 
-/// Registers that are unpacked together, and the bytes in which they lie.
+/// Number of registers unpacked together, and their packed size.
 const GROUP: usize = 32;
 const GROUP_BYTES: usize = GROUP * 6 / 8;
 
-/// Raises each register to the one of a dense sketch.
+/// Merges a dense sketch into `all`, keeping each register's maximum.
 pub(super) fn raise_all(all: &mut Registers, dense: &[u8; BYTES]) {
     #[cfg(target_arch = "x86_64")]
     if slotward_types::has_wide_registers() {
-        // SAFETY: the processor has been asked for these features.
+        // SAFETY: the CPU features were detected above.
         return unsafe { wide::raise_all(all, dense) };
     }
     raise_all_plain(all, dense);
@@ -37,7 +37,7 @@ fn raise_all_plain(all: &mut Registers, dense: &[u8; BYTES]) {
     }
 }
 
-/// Gives each of eight values of six bits a byte: first halves are moved apart, then quarters, then eighths.
+/// Unpacks eight 6-bit values into bytes by shifting apart halves, then quarters, then eighths.
 fn spread(word: u64) -> u64 {
     let word = word & 0x0000_0000_00ff_ffff | (word & 0x0000_ffff_ff00_0000) << 8;
     let word = word & 0x0000_0fff_0000_0fff | (word & 0x00ff_f000_00ff_f000) << 4;
@@ -53,10 +53,10 @@ mod wide {
 
     use super::{BYTES, GROUP, GROUP_BYTES, Registers};
 
-    /// A group at a time: each three bytes go to four of their own, in which the values are moved apart.
+    /// Per group, shuffles every three bytes into a 32-bit lane and unpacks its four values.
     #[target_feature(enable = "avx2")]
     pub(super) fn raise_all(all: &mut Registers, dense: &[u8; BYTES]) {
-        // The second half is read from its fourth byte before it, so that nothing behind the registers is.
+        // The high half is loaded four bytes early to avoid reading past the registers.
         let threes = _mm256_setr_epi8(
             0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1, //
             4, 5, 6, -1, 7, 8, 9, -1, 10, 11, 12, -1, 13, 14, 15, -1,
@@ -64,9 +64,9 @@ mod wide {
         let (groups, _) = all.as_chunks_mut::<GROUP>();
         let (packed, _) = dense.as_chunks::<GROUP_BYTES>();
         for (group, packed) in groups.iter_mut().zip(packed) {
-            let low: [u8; 16] = packed[..16].try_into().expect("there are as many");
-            let high: [u8; 16] = packed[8..].try_into().expect("there are as many");
-            // SAFETY: any bytes are a vector of their length, and the other way round.
+            let low: [u8; 16] = packed[..16].try_into().expect("the slice has 16 bytes");
+            let high: [u8; 16] = packed[8..].try_into().expect("the slice has 16 bytes");
+            // SAFETY: every bit pattern is valid for byte arrays and SIMD vectors of the same size.
             let (low, high) = unsafe {
                 (
                     std::mem::transmute::<[u8; 16], __m128i>(low),

@@ -1,4 +1,4 @@
-//! The bytes of a HyperLogLog, the same as Redis's, so that they may travel between servers.
+//! The HyperLogLog format, byte-compatible with Redis.
 //!
 //! ```text
 //! byte 0..4   "HYLL"
@@ -36,21 +36,21 @@ const VAL_LEN_MAX: usize = 4;
 /// The largest value that a sparse register can have.
 const VAL_MAX: u8 = 32;
 
-/// The sketch's bytes are not what they say they are.
+/// The sketch is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Corrupt;
 
-/// The value that all registers of a sketch have, one byte each.
+/// Unpacked registers, one byte each.
 pub(super) type Registers = [u8; REGISTERS];
 
-/// Whether these bytes are a sketch, as far as their first ones and their length tell.
+/// Whether the header and length are valid for a sketch.
 pub(super) fn is_sketch(bytes: &[u8]) -> bool {
     bytes.len() >= HEADER
         && bytes.starts_with(MAGIC)
         && (bytes[4] == SPARSE || bytes[4] == DENSE && bytes.len() == DENSE_BYTES)
 }
 
-/// The bytes of a sketch that has seen nothing.
+/// Creates an empty sketch.
 pub(super) fn empty() -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER + 2);
     bytes.extend_from_slice(MAGIC);
@@ -60,28 +60,28 @@ pub(super) fn empty() -> Vec<u8> {
     bytes
 }
 
-/// Whether the registers have six bits each.
+/// Whether the sketch uses the dense encoding.
 pub(super) fn is_dense(bytes: &[u8]) -> bool {
     bytes[4] == DENSE
 }
 
-/// The estimate that is kept, if it is still right.
+/// Returns the cached estimate unless it is stale.
 pub(super) fn cached_estimate(bytes: &[u8]) -> Option<u64> {
     let kept: [u8; 8] = bytes[8..HEADER].try_into().expect("eight bytes");
     (kept[7] & STALE == 0).then_some(u64::from_le_bytes(kept))
 }
 
-/// Keeps an estimate.
+/// Caches an estimate.
 pub(super) fn cache_estimate(bytes: &mut [u8], estimate: u64) {
     bytes[8..HEADER].copy_from_slice(&estimate.to_le_bytes());
 }
 
-/// Marks the estimate as no longer right.
+/// Marks the cached estimate as stale.
 pub(super) fn forget_estimate(bytes: &mut [u8]) {
     bytes[HEADER - 1] |= STALE;
 }
 
-/// The register that an element belongs to, and the value it wants there.
+/// Hashes an element to its register index and value.
 pub(super) fn place_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64(element, 0xadc8_3b19);
     let index = hash as usize % REGISTERS;
@@ -113,7 +113,7 @@ fn dense_write(bytes: &mut [u8], index: usize, value: u8) {
     }
 }
 
-/// Raises a dense register; whether it was lower.
+/// Raises a dense register and returns whether it changed.
 pub(super) fn dense_raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
     let lower = dense_get(bytes, index) < value;
     if lower {
@@ -129,9 +129,9 @@ pub(super) fn dense_raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
 pub(super) struct Run {
     /// Their value.
     pub(super) value: u8,
-    /// How many there are.
+    /// Number of registers.
     pub(super) len: usize,
-    /// Whether it is the long form of zeros.
+    /// Whether this is an XZERO run.
     pub(super) long: bool,
 }
 
@@ -141,8 +141,8 @@ impl Run {
     }
 }
 
-/// The run that begins at `at`. What is missing of a last one counts as zero, as in Redis, whose
-/// strings have a zero behind them.
+/// Decodes the run at `at`. A missing last byte reads as zero, as in Redis, whose strings are
+/// NUL-terminated.
 fn run_at(bytes: &[u8], at: usize) -> Option<Run> {
     let first = *bytes.get(at)?;
     Some(match first >> 6 {
@@ -156,7 +156,7 @@ fn run_at(bytes: &[u8], at: usize) -> Option<Run> {
     })
 }
 
-/// All runs of a sparse sketch, whether or not they make sense together.
+/// Iterates over the runs of a sparse sketch without validating them.
 pub(super) fn raw_runs(bytes: &[u8]) -> impl Iterator<Item = Run> {
     let mut at = HEADER;
     std::iter::from_fn(move || {
@@ -166,7 +166,7 @@ pub(super) fn raw_runs(bytes: &[u8]) -> impl Iterator<Item = Run> {
     })
 }
 
-/// All runs of a sparse sketch with the registers that they are for.
+/// Iterates over the runs of a sparse sketch with their register ranges.
 fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<(Range<usize>, Run), Corrupt>> {
     let (mut raw, mut index, mut ended) = (raw_runs(bytes), 0, false);
     std::iter::from_fn(move || {
@@ -177,7 +177,7 @@ fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<(Range<usize>, Run), Corrup
             _ if ended => None,
             Some(run) if index <= REGISTERS => Some(Ok((range, run))),
             None if index == REGISTERS => None,
-            // A run is missing, or one too many.
+            // The runs cover too few or too many registers.
             _ => {
                 ended = true;
                 Some(Err(Corrupt))
@@ -204,8 +204,8 @@ fn push_val(out: &mut Vec<u8>, value: u8, len: usize) {
     }
 }
 
-/// Raises a register of a sketch in either form; whether it was lower. A sparse sketch becomes
-/// dense when the value or the length that it would have are too large for it.
+/// Raises a register in either encoding and returns whether it changed. A sparse sketch becomes
+/// dense if the value or the resulting size exceeds its limit.
 pub(super) fn raise(
     bytes: &mut Vec<u8>,
     index: usize,
@@ -241,7 +241,7 @@ pub(super) fn raise(
     new.push(val(value, 1));
     around(&mut new, run.value, right);
     let grows = new.len() > run.bytes();
-    // What counts is the string's length with its header, as in Redis.
+    // The limit includes the header, as in Redis.
     if grows && bytes.len() + new.len() - run.bytes() > sparse_bytes_max {
         return promote(bytes, index, value);
     }
@@ -255,7 +255,7 @@ fn promote(bytes: &mut Vec<u8>, index: usize, value: u8) -> Result<bool, Corrupt
     Ok(dense_raise(bytes, index, value))
 }
 
-/// Joins neighbours of equal value among the next five runs.
+/// Merges adjacent runs of equal value among the next five.
 fn merge_values(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..5 {
         let Some(run) = run_at(bytes, at) else { return };
@@ -274,7 +274,7 @@ fn merge_values(bytes: &mut Vec<u8>, mut at: usize) {
     }
 }
 
-/// Gives the sketch its dense form; whether it had another.
+/// Converts to the dense encoding and returns whether the sketch was sparse.
 pub(super) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if is_dense(bytes) {
         return Ok(false);
@@ -294,7 +294,7 @@ pub(super) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
 
 // --- several sketches, estimates
 
-/// Raises all registers to the sketch's.
+/// Merges the sketch into `all`, keeping each register's maximum.
 pub(super) fn merge_into(all: &mut Registers, bytes: &[u8]) -> Result<(), Corrupt> {
     if is_dense(bytes) {
         dense::raise_all(all, dense_registers(bytes));
@@ -307,7 +307,7 @@ pub(super) fn merge_into(all: &mut Registers, bytes: &[u8]) -> Result<(), Corrup
     Ok(())
 }
 
-/// How many different elements the sketch has seen, roughly.
+/// Estimates the sketch's cardinality.
 pub(super) fn estimate(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0u32; 64];
     if is_dense(bytes) {
@@ -323,9 +323,9 @@ pub(super) fn estimate(bytes: &[u8]) -> Result<u64, Corrupt> {
     Ok(estimate_of(&histogram))
 }
 
-/// The same for registers of a byte each.
+/// Estimates the cardinality from unpacked registers.
 pub(super) fn estimate_registers(all: &Registers) -> u64 {
-    // Several, since the next register often has the same value, and would have to wait for this one.
+    // Four histograms avoid store-to-load stalls when adjacent registers have the same value.
     let mut histograms = [[0u32; 64]; 4];
     for values in all.as_chunks::<4>().0 {
         for (histogram, value) in histograms.iter_mut().zip(values) {
@@ -335,8 +335,8 @@ pub(super) fn estimate_registers(all: &Registers) -> u64 {
     estimate_of(&std::array::from_fn(|value| histograms.iter().map(|one| one[value]).sum()))
 }
 
-/// Ertl's improved estimator, from how many registers have which value
-/// ("New cardinality estimation algorithms for HyperLogLog sketches", 2017, algorithm 6).
+/// Ertl's improved estimator over the register histogram ("New cardinality estimation algorithms
+/// for HyperLogLog sketches", 2017, algorithm 6).
 fn estimate_of(histogram: &[u32; 64]) -> u64 {
     const ALPHA: f64 = 0.721_347_520_444_481_7;
     const HIGHEST: usize = HASH_BITS as usize;
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn hashes_are_those_of_redis() {
-        // As PFADD of these elements to an empty key left them with Redis 7.0.
+        // Expected values come from PFADD on an empty key in Redis 7.0.
         for (why, element, want) in [
             ("a letter", &b"a"[..], (12_711, 2)),
             ("nothing", b"", (5938, 2)),
@@ -426,7 +426,7 @@ mod tests {
             make_dense(&mut dense).unwrap();
             let mut model = [0; REGISTERS];
             for (index, value) in raises {
-                // Far apart too, so that long runs of zeros are split.
+                // Include distant indexes, so that long zero runs are split.
                 let index = if index % 3 == 0 { index * 80 } else { index };
                 let raised = model[index] < value;
                 model[index] = model[index].max(value);

@@ -1,4 +1,4 @@
-//! Changing arrays.
+//! Commands that modify JSON arrays.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::ADD)],
@@ -101,13 +101,13 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     target.reply(call, lengths, no_array, |call, len| call.reply.integer(len as i64))
 }
 
-/// The index that a position means; negative ones count from the end. One before the beginning is 0.
+/// Resolves a position to an index. Negative positions count from the end and are clamped to 0.
 fn from_end(position: i64, len: usize) -> usize {
     let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
     if position < 0 { len.saturating_sub(distance) } else { distance }
 }
 
-/// The form of what is popped, and where the path is. `FORMAT` alone is a path.
+/// Returns the reply format and the path's argument index. A lone `FORMAT` is a path.
 fn popped_form(call: &Call<'_>) -> Result<(Form, usize), CmdError> {
     if call.argv.len() < 4 || !call.arg(2).eq_ignore_ascii_case(b"FORMAT") {
         return Ok((Form::Text, 2));
@@ -121,7 +121,7 @@ fn popped_form(call: &Call<'_>) -> Result<(Form, usize), CmdError> {
 
 fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (form, first) = popped_form(call)?;
-    // To Redis, what is no number means the last element.
+    // Redis treats a non-numeric index as the last element.
     let index = call.argv.get(first + 1).and_then(parse_integer).unwrap_or(-1);
     let target = Target::at(call, first)?;
     if target.path.is_legacy() && form != Form::Text {
@@ -134,7 +134,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
         let Some(last) = elements.len().checked_sub(1) else { return Ok(Some(None)) };
         let index = from_end(index, last + 1).min(last);
         let element = elements.nth(index).expect("it is within the array");
-        // Written before it is gone.
+        // Serialize the element before removing it.
         let mut reply = Reply::new(Vec::new(), protocol);
         if form == Form::Text {
             let mut text = Vec::new();
@@ -151,7 +151,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     })?;
     apply(call, &target.key, changes, "json.arrpop")?;
     if first > 2 && call.effects.changes() > 0 {
-        // Whoever executes it again may speak RESP2.
+        // Drop `FORMAT`, because the command may be replayed over RESP2.
         let (argv, rest) = (call.argv, call.argv.from(first));
         call.effects.propagate(argv.iter().take(2).chain(rest.iter()));
     }
@@ -174,7 +174,7 @@ fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
     target.reply(call, lengths, no_array, |call, len| call.reply.integer(len as i64))
 }
 
-/// What `JSON.ARRTRIM` leaves of an array of `len` elements: those from `start` to `stop`, both included.
+/// Returns the range that `JSON.ARRTRIM` keeps of `len` elements: `start` to `stop`, inclusive.
 fn kept(len: usize, start: i64, stop: i64) -> Range<usize> {
     let (start, stop) = (from_end(start, len), from_end(stop, len));
     if start >= len || start > stop { 0..0 } else { start..stop.min(len - 1) + 1 }

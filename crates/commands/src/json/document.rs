@@ -1,4 +1,4 @@
-//! Documents as a whole and their parts: setting, merging, removing, clearing.
+//! Commands that set, merge, delete and clear JSON values.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const DEL_SCRIPT: &str = "> JSON.SET d $ '{\"a\":1,\"b\":{\"a\":2}}'\nOK\n> JSON
 const FORGET_SCRIPT: &str =
     "> JSON.SET d $ [1,2,3]\nOK\n> JSON.FORGET d $[0]\n1\n> JSON.GET d\n[2,3]\n";
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             .optional()
             .since("8.8.0"),
         ],
-        summary: "Puts a value where a path leads. The path `$` makes a document.",
+        summary: "Stores a value at a path. The path `$` creates or replaces the document.",
         script: "> JSON.SET d $ '{\"a\":1}'\nOK\n> JSON.SET d $.b [1,2]\nOK\n\
             > JSON.SET d $.b[0] true XX\nOK\n> JSON.GET d\n{\\\"a\\\":1,\\\"b\\\":[true,2]}\n\
             > JSON.SET d $.a 2 NX\n(nil)\n> JSON.SET d $.c.x 2\n(nil)\n\
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: CHANGE_KEY,
         args: &[KEY, PATH, VALUE],
         since: "2.6.0",
-        summary: "Merges a value into what a path leads to (RFC 7396): members that are null go.",
+        summary: "Merges a patch into the values at a path (RFC 7396). Null members are deleted.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":{\"x\":1}}'\nOK\n\
             > JSON.MERGE d $ '{\"a\":null,\"b\":{\"y\":2}}'\nOK\n\
             > JSON.GET d\n{\\\"b\\\":{\\\"x\\\":1,\\\"y\\\":2}}\n",
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::range(1, -1, 3, Access::CHANGE)],
         args: &[Arg::block("triplet", &[KEY, PATH, VALUE]).multiple()],
         since: "2.6.0",
-        summary: "Puts values into several documents, or several places, at one moment.",
+        summary: "Atomically sets several paths in one or more documents.",
         complexity: "O(N) with the sizes of the documents.",
         script: "> JSON.MSET {d}1 $ '{\"a\":1}' {d}2 $ 2\nOK\n\
             > JSON.MSET {d}1 $.a 5 {d}3 $.a 2\n\
@@ -84,14 +84,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: KEY_AND_PATH,
-        summary: "Removes what a path leads to; the key, if that is the whole document.",
+        summary: "Removes the values at a path. Removing the root deletes the key.",
         script: DEL_SCRIPT,
         ..json_command("json.del", Arity::AtLeast(2), Flags::WRITE, del)
     },
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: KEY_AND_PATH,
-        summary: "Another name of `JSON.DEL`.",
+        summary: "Alias of `JSON.DEL`.",
         script: FORGET_SCRIPT,
         ..json_command("json.forget", Arity::AtLeast(2), Flags::WRITE, del)
     },
@@ -112,7 +112,7 @@ const AMBIGUOUS: CmdError = CmdError::text("Err wrong static path");
 /// The options of `JSON.SET`.
 #[derive(Default)]
 struct Options {
-    /// Whether the path has to lead somewhere, or must not.
+    /// Whether the path must exist (`XX`) or must not (`NX`).
     exists: Option<bool>,
     floats: Option<FloatKind>,
 }
@@ -132,7 +132,7 @@ impl Options {
                 options.floats =
                     Some(FloatKind::ALL.into_iter().find(is_it).ok_or(CmdError::Syntax)?);
             } else if is("FORMAT") {
-                // Of old: texts are the only form.
+                // Legacy option; only text formats are supported.
                 let format = words.next().ok_or(NO_VALUE)?;
                 if ![&b"JSON"[..], b"STRING"].iter().any(|known| format.eq_ignore_ascii_case(known))
                 {
@@ -146,15 +146,15 @@ impl Options {
     }
 }
 
-/// What setting a value at a path comes to.
+/// The action needed to set a value at a path.
 enum Plan<'p> {
-    /// The whole document.
+    /// Replace the whole document.
     Replace,
-    /// What is at these places.
+    /// Replace the values at these locations.
     ReplaceAt(Vec<Place>),
-    /// A new member of this object.
+    /// Add a member to this object.
     Add(Place, &'p str),
-    /// There is nothing that it could be added to.
+    /// The parent does not exist.
     Nothing,
 }
 
@@ -175,7 +175,7 @@ fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<Plan<'p>, CmdErro
 }
 
 impl Plan<'_> {
-    /// What changes in the document.
+    /// Computes the changes to the document.
     fn changes(&self, document: &Document, packed: &[u8], settings: &DataSettings) -> Changes {
         let mut changes = Changes::within(settings.string_bytes_max);
         match self {
@@ -190,7 +190,7 @@ impl Plan<'_> {
     }
 }
 
-/// Makes a new key hold a document.
+/// Stores a document at a new key.
 fn create(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -231,7 +231,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     if let Some(must_exist) = options.exists
         && must_exist == (!path.is_root() && path.find(document)?.is_empty())
     {
-        // What is only to be added needs one place to be added to, also where something is already.
+        // `NX` requires an unambiguous path, even if the path already has matches.
         if !must_exist && path.missing(document)? == Missing::Ambiguous {
             return Err(AMBIGUOUS);
         }
@@ -283,7 +283,7 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
         Plan::ReplaceAt(places) => change(call, &key, "json.merge", |document| {
             merge_at(document, places, patch.root(), text_bytes_max)
         })?,
-        // What is new is taken as it is, with members that are null.
+        // A new member is inserted verbatim, including its null members.
         plan @ Plan::Add(..) => {
             let changes = plan.changes(document, patch.root().packed(), call.settings);
             apply(call, &key, changes, "json.merge")?;
@@ -297,7 +297,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !(call.argv.len() - 1).is_multiple_of(3) {
         return Err(CmdError::WrongArgCount("json.mset"));
     }
-    // Copies, so that an error leaves all documents as they were.
+    // Work on copies, so that an error leaves all documents unchanged.
     let mut copies: BTreeMap<&[u8], Document> = BTreeMap::new();
     let mut changed = Vec::new();
     for index in (1..call.argv.len()).step_by(3) {
@@ -319,7 +319,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
             .or_insert_with(|| existing.expect("others are set at the root").clone());
         let plan = match plan(copy, &path) {
             Ok(plan) => plan,
-            // A change before this one has removed its place.
+            // An earlier change in this command removed the target.
             Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => Plan::Nothing,
             Err(error) => return Err(error),
         };
@@ -357,9 +357,9 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.remove(&key);
         told(call, &key, "json.del");
     } else {
-        // A filter may find the document itself, which stays.
+        // A filter may match the root, which is not deleted.
         places.retain(|place| !place.is_root());
-        // Nothing becomes longer.
+        // Deletion cannot grow the document, so no size limit is needed.
         let mut changes = Changes::default();
         places.iter().for_each(|place| changes.remove(document, *place));
         apply(call, &key, changes, "json.del")?;

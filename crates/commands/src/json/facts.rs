@@ -1,4 +1,4 @@
-//! What documents hold, without its text: types, lengths, names, positions, sizes.
+//! Commands that inspect JSON values: types, lengths, member names, indexes and sizes.
 
 use slotward_json::{Document, Members, Path, Place, Value, ValueRef};
 use slotward_resp::{Protocol, Reply};
@@ -14,12 +14,12 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: KEY_AND_PATH,
-        summary: "Names the type of what a path leads to.",
+        summary: "Returns the types of the values at a path.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":[1.5]}'\nOK\n> JSON.TYPE d\nobject\n\
             > JSON.TYPE d $.*\n1) integer\n2) array\n> JSON.TYPE d b[0]\nnumber\n\
             > JSON.TYPE d c\n(nil)\n",
@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: KEY_AND_PATH,
-        summary: "Tells how many bytes a string has.",
+        summary: "Returns a string's length in bytes.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":\"two\"}'\nOK\n> JSON.STRLEN d $.*\n1) (nil)\n2) 3\n\
             > JSON.STRLEN d b\n3\n> JSON.STRLEN d a\n\
             (error) WRONGTYPE wrong type of path value - expected string but found integer\n",
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: KEY_AND_PATH,
-        summary: "Tells how many elements an array has.",
+        summary: "Counts the elements of an array.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":[1,2]}'\nOK\n> JSON.ARRLEN d $.*\n1) (nil)\n2) 2\n\
             > JSON.ARRLEN d b\n2\n> JSON.ARRLEN d a\n\
             (error) ERR Path 'a' does not exist or not an array\n",
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: KEY_AND_PATH,
-        summary: "Tells how many members an object has.",
+        summary: "Counts the members of an object.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":{\"c\":1}}'\nOK\n> JSON.OBJLEN d\n2\n\
             > JSON.OBJLEN d $.*\n1) (nil)\n2) 1\n",
         ..json_command("json.objlen", Arity::AtLeast(2), READ, objlen)
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::block("range", &[Arg::integer("start"), Arg::integer("stop").optional()])
                 .optional(),
         ],
-        summary: "Tells at which index of an array a value is first found; -1 if it is not.",
+        summary: "Returns the first index of a value in an array, or -1.",
         script: "> JSON.SET d $ [1,2,1.0,[3],2]\nOK\n> JSON.ARRINDEX d $ 2\n1) 1\n\
             > JSON.ARRINDEX d $ 2 2\n1) 4\n> JSON.ARRINDEX d . [3]\n3\n\
             > JSON.ARRINDEX d . 2 2 4\n-1\n",
@@ -79,8 +79,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         group: Group::Json,
         since: "1.0.0",
-        summary: "Tells how documents are kept.",
-        complexity: "That of the subcommand.",
+        summary: "Inspects the storage of documents.",
+        complexity: "Depends on subcommand.",
         subcommands: DEBUG,
         script: "> JSON.DEBUG SIZE d\n\
             (error) ERR unknown subcommand 'SIZE'. Try JSON.DEBUG HELP.\n",
@@ -92,7 +92,7 @@ const DEBUG: &[Command] = &[
     Command {
         keys: &[Keys::at(2, Access::PEEK)],
         args: KEY_AND_PATH,
-        summary: "Tells how many bytes of memory a value has.",
+        summary: "Returns a value's memory usage in bytes.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":\"two\"}'\nOK\n> JSON.DEBUG MEMORY d $.*\n\
             1) 1\n2) 4\n> JSON.DEBUG MEMORY absent\n0\n",
         ..json_command("memory", Arity::AtLeast(3), READ, memory)
@@ -132,18 +132,18 @@ fn json_type(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What a command that asks for values of one type tells where there is none.
+/// A query for values of one type, defined by its error replies.
 struct Asked {
-    /// There is no document. Older paths get null then.
+    /// Error for a missing key. Legacy paths get null instead.
     no_document: fn(&str) -> CmdError,
-    /// An older path leads nowhere; null if there is no error.
+    /// Error for a legacy path without a match. `None` replies with null.
     no_value: Option<fn(&Path<'_>) -> CmdError>,
-    /// An older path leads to another type.
+    /// Error for a legacy path that matches another type.
     no_such_type: fn(&Path<'_>, &str) -> CmdError,
 }
 
 impl Asked {
-    /// Replies what `one` tells of each value; it returns false for other types.
+    /// Calls `one` to reply for each match. It returns false on a type mismatch.
     fn reply(
         &self,
         call: &mut Call<'_>,
@@ -203,7 +203,7 @@ fn strlen(call: &mut Call<'_>) -> Result<(), CmdError> {
     })
 }
 
-/// Replies how many members there are, if there can be any.
+/// Replies with the number of members. Returns false for `None`.
 fn reply_len(reply: &mut Reply, members: Option<Members<'_>>) -> bool {
     let len = members.map(|members| members.len() as i64);
     len.inspect(|len| reply.integer(*len)).is_some()
@@ -288,8 +288,8 @@ fn arrindex(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The first index of an array of `len` elements that is searched, and the one behind the last. To stop at 0
-/// means at the end; a start behind the end means the last element.
+/// Returns the half-open range to search in an array of `len` elements. A `stop` of 0 means the
+/// end; `start` is clamped to the last element.
 fn bounds(len: usize, start: i64, stop: i64) -> (usize, usize) {
     let from_end = |at: i64| len.saturating_sub(usize::try_from(at.unsigned_abs()).unwrap_or(len));
     let from_start = |at: i64| usize::try_from(at).unwrap_or(len).min(len);

@@ -1,4 +1,4 @@
-//! Reading documents: as JSON text, or as values of the protocol.
+//! Commands that read documents as JSON text or RESP values.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::settings::DataSettings;
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::string("space").token("SPACE").optional(),
             PATH.multiple().optional(),
         ],
-        summary: "Returns what paths lead to as JSON.",
+        summary: "Returns the values at the given paths as JSON.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":{\"a\":[2,null]}}'\nOK\n\
             > JSON.GET d\n{\\\"a\\\":1,\\\"b\\\":{\\\"a\\\":[2,null]}}\n> JSON.GET d $..a\n[1,[2,null]]\n\
             > JSON.GET d .b\n{\\\"a\\\":[2,null]}\n> JSON.GET d $.a $.c\n{\\\"$.a\\\":[1],\\\"$.c\\\":[]}\n\
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::range(1, -2, 1, Access::READ)],
         args: &[KEY.multiple(), PATH],
-        summary: "Returns what a path leads to in several documents.",
+        summary: "Returns the values at a path in several documents.",
         complexity: "O(N) with the sizes of the documents.",
         script: "> JSON.SET {d}1 $ '{\"a\":1}'\nOK\n> JSON.MGET {d}1 {d}2 $.a\n1) [1]\n2) (nil)\n",
         ..json_command("json.mget", Arity::AtLeast(3), READ, mget)
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: KEY_AND_PATH,
-        summary: "Returns what a path leads to as arrays, strings and numbers of the protocol.",
+        summary: "Returns the values at a path as RESP arrays, strings and numbers.",
         deprecated: Some(Deprecated { since: "2.6", replaced_by: "JSON.GET" }),
         script: "> JSON.SET d $ '{\"a\":[1,\"x\"]}'\nOK\n\
             > JSON.RESP d\n1) {\n2) a\n3) 1) [\n   2) 1\n   3) x\n",
@@ -53,14 +53,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// In which form values are replied.
+/// The reply format.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// All in one JSON text.
+    /// A single JSON text.
     Text,
-    /// Each for itself: numbers, truth values and null as such, all else as JSON text.
+    /// Numbers, booleans and null as RESP3 types; other values as JSON text.
     Scalars,
-    /// Each for itself, with all that is in it.
+    /// RESP3 types, recursively.
     Values,
 }
 
@@ -68,7 +68,7 @@ pub(super) const NO_FORMS: CmdError =
     CmdError::text("ERR FORMAT argument is not supported on RESP2");
 
 impl Form {
-    /// The form behind `FORMAT`. What JSON texts are called differs between commands.
+    /// Parses the argument of `FORMAT`. `texts` is this command's keyword for JSON text.
     pub(super) fn parse(word: &[u8], texts: &[u8]) -> Result<Form, CmdError> {
         match word {
             _ if word == texts => Ok(Form::Text),
@@ -79,7 +79,7 @@ impl Form {
     }
 }
 
-/// What `JSON.GET` is asked for.
+/// The parsed arguments of `JSON.GET`.
 struct Wanted<'a> {
     format: Format<'a>,
     form: Form,
@@ -87,7 +87,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// Options may stand between paths. Names of options are no paths; `$.space` is one.
+    /// Options may appear between paths. An option name is never a path; write `$.space` instead.
     fn parse(call: &Call<'a>) -> Result<Wanted<'a>, CmdError> {
         let (format, form, paths) = (Format::default(), Form::Text, Vec::new());
         let mut wanted = Wanted { format, form, paths };
@@ -102,7 +102,7 @@ impl<'a> Wanted<'a> {
             } else if is("SPACE") {
                 wanted.format.space = utf_8(next()?)?.as_bytes();
             } else if is("FORMAT") {
-                // Behind a path it has no effect there.
+                // In RESP2, `FORMAT` after a path is ignored.
                 let has_forms = call.reply.protocol() != Protocol::Resp2;
                 if !has_forms && wanted.paths.is_empty() {
                     return Err(NO_FORMS);
@@ -160,7 +160,8 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// An object with a member for each path. All are arrays if one path can lead to several places.
+/// Serializes an object with one member per path. All members are arrays unless every path is a
+/// legacy path.
 fn text_by_path(
     document: &Document,
     paths: &[Path<'_>],
@@ -191,7 +192,7 @@ fn text_by_path(
     Ok(out)
 }
 
-/// The text for one path: an array, or for an older path the first value, if there is one.
+/// Serializes one path's matches as an array, or the first match of a legacy path.
 fn one_text(
     document: &Document,
     path: &Path<'_>,
@@ -210,7 +211,7 @@ fn one_text(
     Ok(Some(out))
 }
 
-/// Writes an array of what is at these places.
+/// Writes the values at these locations as an array.
 fn write_all(
     document: &Document,
     places: &[Place],
@@ -283,7 +284,8 @@ fn reply_number(reply: &mut Reply, number: Number) {
     }
 }
 
-/// A value as `JSON.RESP` tells it: containers are arrays that begin with their bracket.
+/// Writes a value in `JSON.RESP` format: containers are arrays that start with their opening
+/// bracket.
 fn reply_marked(reply: &mut Reply, value: Value<'_>) {
     match value.get() {
         ValueRef::Null => reply.null(),
@@ -306,12 +308,12 @@ fn reply_marked(reply: &mut Reply, value: Value<'_>) {
     }
 }
 
-/// Writes a JSON value with all that is in it, in the types of RESP3.
+/// Writes a JSON value recursively as RESP3 types.
 pub fn reply_json(reply: &mut Reply, value: Value<'_>) {
     reply_value(reply, value, Form::Values);
 }
 
-/// A value in the types of RESP3.
+/// Writes a value as RESP3 types.
 pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: Form) {
     match value.get() {
         ValueRef::Null => reply.null(),

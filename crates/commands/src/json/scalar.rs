@@ -1,4 +1,4 @@
-//! Changing numbers, strings and truth values.
+//! Commands that modify JSON numbers, strings and booleans.
 
 use slotward_json::{Document, Number, Operation, Path, Place, ValueRef};
 use slotward_resp::Protocol;
@@ -14,12 +14,12 @@ use crate::error::CmdError;
 
 const NUMBER_ARGS: &[Arg] = &[KEY, PATH, Arg::double("number")];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_UPDATE_KEY,
         args: NUMBER_ARGS,
-        summary: "Adds to numbers. Returns them as JSON.",
+        summary: "Increments numbers. Returns them as JSON.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":\"x\",\"c\":9223372036854775807}'\nOK\n\
             > JSON.NUMINCRBY d a 2\n3\n> JSON.NUMINCRBY d $.* 0.5\n\
             [3.5,null,9.223372036854776e18]\n> JSON.SET d $.c 9223372036854775807\nOK\n\
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_UPDATE_KEY,
         args: &[KEY, PATH],
         since: "2.0.0",
-        summary: "Turns true into false and false into true. Returns what they are now.",
+        summary: "Negates booleans. Returns their new values.",
         script: "> JSON.SET d $ '{\"a\":true,\"b\":1}'\nOK\n> JSON.TOGGLE d $.*\n1) 0\n2) (nil)\n\
             > JSON.TOGGLE d a\ntrue\n",
         ..json_command("json.toggle", Arity::Exactly(3), Flags::WRITE, toggle)
@@ -89,7 +89,7 @@ fn calculate(
 ) -> Result<(), CmdError> {
     let by = call.arg(3);
     let target = Target::at(call, 2)?;
-    // Redis reads the number when there is something to calculate.
+    // Redis parses the operand only once a number matches.
     let mut known = None;
     let (results, changes) = target.each(call, |document, place, value, changes| {
         let ValueRef::Number(old) = value.get() else { return Ok(None) };
@@ -131,8 +131,8 @@ fn calculate(
     Ok(())
 }
 
-/// Powers differ between machines and from those of Redis, so replicas get the result: the number, or the whole
-/// document if there are several.
+/// Exponentiation results differ between machines and from Redis, so propagate the result: the
+/// number, or the whole document if there are several.
 fn propagate_result(
     call: &mut Call<'_>,
     target: &Target<'_>,

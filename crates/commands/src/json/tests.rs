@@ -1,4 +1,4 @@
-//! What Redis Stack 7.4 answers, command by command.
+//! Compares replies with those of Redis Stack 7.4.
 
 use slotward_resp::Protocol;
 
@@ -14,14 +14,14 @@ fn node(protocol: Protocol) -> Node {
     node
 }
 
-/// The reply, with quotation marks as they are.
+/// Returns the reply with quotes unescaped.
 fn ask(node: &mut Node, command: &str) -> String {
     node.run(command).replace("\\\"", "\"")
 }
 
 fn check(protocol: Protocol, table: &[(&str, &str)]) {
     for (command, want) in table {
-        // Each for itself, so that a row tells all there is to know.
+        // Use a fresh node so that cases are independent.
         assert_eq!(ask(&mut node(protocol), command), *want, "{command}");
     }
 }

@@ -1,4 +1,4 @@
-//! Those that wait for an element: `BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP`.
+//! Blocking list commands: `BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP`.
 
 use slotward_keyspace::{End, Kind};
 
@@ -11,15 +11,15 @@ use crate::keys::{Access, Keys};
 
 const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
-const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "A timeout with a fraction.")];
+const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "2.0.0",
-        summary: "Takes the first element of the first list that has any, and waits for one.",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         complexity: "O(N) with the number of keys.",
         history: FRACTIONS,
         run: Run::Data(blpop),
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "2.0.0",
-        summary: "Takes the last element of the first list that has any, and waits for one.",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         complexity: "O(N) with the number of keys.",
         history: FRACTIONS,
         run: Run::Data(brpop),
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::double("timeout"),
         ],
         since: "6.2.0",
-        summary: "Takes an element from a list, waiting for one, and puts it at an end of a list.",
+        summary: "Moves an element between lists, blocking while the source is empty.",
         run: Run::Data(blmove),
         script: "> RPUSH {l}1 a b\n2\n> BLMOVE {l}1 {l}2 LEFT RIGHT 0\na\n\
             > BLMOVE {l}3 {l}2 LEFT LEFT 0\n(nil)\n> BLMOVE {l}1 {l}2 UP LEFT x\n\
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::double("timeout")],
         since: "2.2.0",
-        summary: "Takes the last element of a list, waiting for one, and puts it before another's.",
+        summary: "Moves one list's tail element to another's head, blocking while the source is empty.",
         deprecated: Some(Deprecated {
             since: "6.2.0",
             replaced_by: "`BLMOVE` with `RIGHT` and `LEFT`",
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("count").token("COUNT").optional(),
         ],
         since: "7.0.0",
-        summary: "Takes elements from the first list of several that has any, and waits for some.",
+        summary: "Pops elements from the first non-empty list, blocking while all are empty.",
         complexity: "O(N+M) with the number of keys and of elements returned.",
         run: Run::Data(blmpop),
         script: "> RPUSH {l}2 a b c\n3\n> BLMPOP 0 2 {l}1 {l}2 LEFT COUNT 2\n1) {l}2\n2) 1) a\n   2) b\n\

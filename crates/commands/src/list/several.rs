@@ -1,4 +1,4 @@
-//! Several elements moved at one moment: `LMOVEM` and `BLMOVEM`.
+//! `LMOVEM` and `BLMOVEM`: atomic moves of multiple elements.
 
 use slotward_keyspace::{End, Kind};
 
@@ -36,11 +36,11 @@ const fn moving(name: &'static str, arity: Arity, flags: Flags) -> Command {
     }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         args: &[SOURCE, DESTINATION, FROM, TO, HOW_MANY],
-        summary: "Takes elements from an end of a list and puts them at an end of a list.",
+        summary: "Moves elements from either end of the source list to either end of the destination.",
         run: Run::Data(lmovem),
         script: "> RPUSH {l}1 1 2 3 4\n4\n> LMOVEM {l}1 {l}2 LEFT LEFT COUNT 2 OBO\n1) 2\n2) 1\n\
             > LMOVEM {l}1 {l}2 LEFT LEFT EXACTLY 5 BULK\n(nil)\n\
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), HOW_MANY],
-        summary: "Takes elements from a list, waiting for them, and puts them at an end of a list.",
+        summary: "Moves elements between lists, blocking until the source has enough.",
         run: Run::Data(blmovem),
         script: "> RPUSH {l}1 1 2 3\n3\n> BLMOVEM {l}1 {l}2 LEFT LEFT 0 EXACTLY 2 BULK\n1) 1\n2) 2\n\
             > BLMOVEM {l}1 {l}2 LEFT LEFT 0.1 EXACTLY 2 BULK\n(nil)\n\
@@ -60,20 +60,20 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// Which elements are moved, and how they come to lie.
+/// The elements to move and their resulting order.
 #[derive(Debug, Clone, Copy)]
 struct Moving {
     from: End,
     to: End,
     count: usize,
-    /// None if there are fewer.
+    /// Move nothing if there are fewer than `count`.
     exactly: bool,
-    /// As if each had been taken and put before the next, as opposed to the order they had.
+    /// Order as if moved one at a time, instead of preserving the source order.
     one_by_one: bool,
 }
 
 impl Moving {
-    /// The ends, and how many, which is said from the argument `index` on.
+    /// Parses the list ends and the optional count clause at `index`.
     fn parse(call: &Call<'_>, index: usize) -> Result<Moving, CmdError> {
         let (from, to) = (side(call, 3)?, side(call, 4)?);
         let moving = Moving { from, to, count: 1, exactly: false, one_by_one: true };
@@ -96,7 +96,7 @@ impl Moving {
         Ok(Moving { count, exactly, one_by_one, ..moving })
     }
 
-    /// Moves and replies; false if there was not enough.
+    /// Moves the elements and replies. Returns false if there are too few.
     fn run(self, call: &mut Call<'_>) -> Result<bool, CmdError> {
         let (source, target) = (call.key(1), call.key(2));
         let len = call.db.list(&source)?.map_or(0, |list| list.len());
@@ -111,16 +111,16 @@ impl Moving {
             std::iter::from_fn(|| list.pop_with(self.from, |item| item.to_vec()))
                 .take(count)
                 .collect();
-        assert_eq!(moved.len(), count, "a list has as many elements as it says");
+        assert_eq!(moved.len(), count, "the list's length is accurate");
         list.shrink(limits);
-        // As they lay in the source, then as they shall lie in the destination.
+        // Restore the source order, then derive the destination order.
         if self.from == End::Back {
             moved.reverse();
         }
         if self.one_by_one && self.from == self.to {
             moved.reverse();
         }
-        // They go in before an emptied source goes away: the keys may be the same.
+        // Push before deleting an emptied source, since both may be the same key.
         let list = call.db.list_or_new(&target)?;
         match self.to {
             End::Front => moved.iter().rev().for_each(|item| list.push(End::Front, item, limits)),
@@ -188,7 +188,7 @@ mod tests {
         }
     }
 
-    /// The elements of a shown array.
+    /// Extracts the elements of a formatted array reply.
     fn words(shown: &str) -> String {
         let items: Vec<&str> =
             shown.lines().filter_map(|line| line.split_once(") ")).map(|(_, item)| item).collect();

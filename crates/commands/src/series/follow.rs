@@ -1,4 +1,4 @@
-//! `TS.READ`: the samples from a time on, which a client may wait for.
+//! `TS.READ`: an optionally blocking read starting at a timestamp.
 
 use slotward_keyspace::Wanted;
 use slotward_types::UnixMillis;
@@ -11,7 +11,7 @@ use crate::command::{Arity, Command, Flags};
 use crate::error::CmdError;
 use crate::number::parse_integer;
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
     keys: READ_KEY,
     args: &[
@@ -23,8 +23,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Arg::integer("max-count").token("MAX_COUNT").optional(),
     ],
     since: "8.10.0",
-    summary: "Returns the samples from a time on. Can wait until there are so many.",
-    complexity: "O(N) with N samples that are returned.",
+    summary: "Returns samples starting at a timestamp, optionally blocking for a minimum count.",
+    complexity: "O(N) with N samples returned.",
     script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.READ t - MAX_COUNT 1\n1) 1) 1\n   2) 1\n\
         > TS.READ t +\n1) 1) 2\n   2) 2\n> TS.READ t $\n(empty array)\n> TS.READ absent 0\n(empty array)\n\
         > TS.READ t 0 BLOCK 10 2 MAX_COUNT 1\n(error) ERR TSDB: BLOCK min_count must be <= MAX_COUNT\n",
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 }];
 
 struct Options {
-    /// Until when it waits, and for how many samples.
+    /// The deadline and minimum sample count of `BLOCK`.
     block: Option<(Option<UnixMillis>, usize)>,
     count_max: usize,
 }
@@ -84,7 +84,7 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
     let samples = series.into_iter().flat_map(|series| series.samples(from, u64::MAX, false));
     let len = reply::samples(call.reply, samples.take(count_max), call.settings.string_bytes_max)?;
     if let Some((until, _)) = block.filter(|(_, count_min)| len < *count_min) {
-        // It goes on from the time that the sign stood for when it was said.
+        // Retry with the resolved timestamp, so that `+` and `$` do not move.
         let mut digits = itoa::Buffer::new();
         let from = digits.format(from.min(i64::MAX as u64)).as_bytes();
         let again = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });

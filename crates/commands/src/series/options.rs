@@ -1,4 +1,4 @@
-//! What a series is made with: `RETENTION`, `CHUNK_SIZE`, `ENCODING`, `DUPLICATE_POLICY`, `IGNORE`, `LABELS`.
+//! Series options: `RETENTION`, `CHUNK_SIZE`, `ENCODING`, `DUPLICATE_POLICY`, `IGNORE`, `LABELS`.
 
 use slotward_resp::Args;
 use slotward_timeseries::{Encoding, Ignore, Label, Policy, Series, Settings, is_chunk_size};
@@ -38,7 +38,7 @@ pub(super) const LABELS: Arg = Arg::block("labels", &[Arg::string("label"), Arg:
     .optional()
     .multiple();
 
-/// The options that a command has.
+/// Parsed series options.
 #[derive(Debug, Default)]
 pub(super) struct Options {
     retention: Option<u64>,
@@ -50,8 +50,8 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Reads the options of the command of this name, from an index on. Other words are passed over, as in
-    /// Redis.
+    /// Parses the options of command `name`, starting at `from`. Unknown arguments are ignored, as
+    /// in Redis.
     pub(super) fn parse(
         argv: Args<'_>,
         from: usize,
@@ -67,7 +67,7 @@ impl Options {
         })
     }
 
-    /// These settings, but for what the options say.
+    /// Returns `settings` overridden by these options.
     pub(super) fn over(&self, settings: &Settings) -> Settings {
         Settings {
             retention: self.retention.unwrap_or(settings.retention),
@@ -78,20 +78,20 @@ impl Options {
         }
     }
 
-    /// A new series, with these settings where the options say nothing.
+    /// Creates a series, using `defaults` for unset options.
     pub(super) fn into_series(self, defaults: &Settings) -> Series {
         Series::new(self.over(defaults), self.labels.unwrap_or_default())
     }
 }
 
-/// Labels go on to the end.
+/// `LABELS` consumes all remaining arguments.
 fn labels(argv: Args<'_>, from: usize) -> Result<Option<Vec<Label>>, CmdError> {
     const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse LABELS");
     let Some(at) = position(argv, from, "LABELS") else { return Ok(None) };
     let mut labels = Vec::new();
     for name in (at + 1..argv.len().saturating_sub(1)).step_by(2) {
         let (name, value) = (&argv[name], &argv[name + 1]);
-        // `FILTER` could not name such a value.
+        // `FILTER` could not express such a value.
         let is_bad = |byte: &u8| matches!(byte, b'(' | b')' | b',');
         if name.is_empty() || value.is_empty() || value.iter().any(is_bad) {
             return Err(BAD);
@@ -131,12 +131,12 @@ fn encoding(argv: Args<'_>, from: usize, name: &'static str) -> Result<Option<En
         let unknown = CmdError::text("ERR TSDB: unknown ENCODING parameter");
         return of(word).map(Some).ok_or(unknown);
     }
-    // The old way to say it.
+    // Legacy syntax.
     let is_plain = position(argv, from, "UNCOMPRESSED").is_some();
     Ok(is_plain.then_some(Encoding::Plain))
 }
 
-/// The policy behind this word.
+/// Parses the policy after the keyword `word`.
 pub(super) fn policy(argv: Args<'_>, from: usize, word: &str) -> Result<Option<Policy>, CmdError> {
     let Some(at) = position(argv, from, word) else { return Ok(None) };
     let missing = CmdError::text("ERR TSDB: Couldn't parse DUPLICATE_POLICY");

@@ -1,4 +1,4 @@
-//! What a range of samples is asked for as: `COUNT`, `AGGREGATION`, `ALIGN`, `FILTER_BY_…`.
+//! Range query options: `COUNT`, `AGGREGATION`, `ALIGN`, `FILTER_BY_…`.
 
 use slotward_resp::Args;
 use slotward_timeseries::{Aggregator, BucketStamp, Buckets, Query};
@@ -54,11 +54,11 @@ pub(super) const AGGREGATION: Arg = Arg::block(
 #[derive(Debug, Clone)]
 pub(super) struct Range {
     pub(super) query: Query,
-    /// What becomes of the samples of a bucket. The query has the first of these.
+    /// The aggregators applied to each bucket. `query` holds the first one.
     pub(super) aggregators: Vec<Aggregator>,
-    /// At most so many are replied.
+    /// Maximum number of results.
     pub(super) count: usize,
-    /// Whether the bucket that is being filled is to be seen.
+    /// Whether to include the open compaction bucket.
     pub(super) latest: bool,
 }
 
@@ -67,18 +67,18 @@ fn time(text: &[u8], wrong: &'static str) -> Result<u64, CmdError> {
     time.ok_or(CmdError::text(wrong))
 }
 
-/// The first time of a range: `-` is the beginning.
+/// Parses the start timestamp; `-` is the minimum.
 pub(super) fn from_time(text: &[u8]) -> Result<u64, CmdError> {
     if text == b"-" { Ok(0) } else { time(text, "ERR TSDB: wrong fromTimestamp") }
 }
 
-/// The last time of a range: `+` is the end.
+/// Parses the end timestamp; `+` is the maximum.
 pub(super) fn to_time(text: &[u8]) -> Result<u64, CmdError> {
     if text == b"+" { Ok(u64::MAX) } else { time(text, "ERR TSDB: wrong toTimestamp") }
 }
 
 impl Range {
-    /// Reads a range whose first time is at an index. `name` is the command's.
+    /// Parses a range that starts at argument `from`. `name` is the command name.
     pub(super) fn parse(
         argv: Args<'_>,
         from: usize,
@@ -101,7 +101,7 @@ impl Range {
 
 fn count(argv: Args<'_>, from: usize) -> Result<usize, CmdError> {
     let mut at = position(argv, from, "COUNT");
-    // It is the name of an aggregator, too.
+    // `COUNT` is also an aggregator name.
     if at.is_some_and(|at| argv[at - 1].eq_ignore_ascii_case(b"AGGREGATION")) {
         at = position(argv, at.unwrap_or(from) + 1, "COUNT");
     }
@@ -112,7 +112,7 @@ fn count(argv: Args<'_>, from: usize) -> Result<usize, CmdError> {
     count.ok_or(CmdError::text("ERR TSDB: Invalid COUNT value"))
 }
 
-/// Aggregators with commas between them: one at least.
+/// Parses a non-empty, comma-separated list of aggregators.
 pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
     const MOST: usize = 16;
     let mut aggregators = Vec::new();
@@ -133,7 +133,7 @@ pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
     Ok(aggregators)
 }
 
-/// Aggregators and how long their buckets last, which stand at an index.
+/// Parses the aggregators and bucket duration at `at`.
 pub(super) fn aggregation(argv: Args<'_>, at: usize) -> Result<(Vec<Aggregator>, u64), CmdError> {
     const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse AGGREGATION");
     const ZERO: CmdError = CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
@@ -219,7 +219,7 @@ fn values(argv: Args<'_>, from: usize) -> Result<Option<(f64, f64)>, CmdError> {
     Ok(Some((min, max)))
 }
 
-/// Times go on as long as there are numbers.
+/// `FILTER_BY_TS` consumes arguments up to the first non-timestamp.
 fn timestamps(argv: Args<'_>, from: usize) -> Result<Option<Vec<u64>>, CmdError> {
     const MISSING: CmdError =
         CmdError::text("ERR TSDB: FILTER_BY_TS one or more arguments are missing");

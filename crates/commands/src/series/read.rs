@@ -16,7 +16,7 @@ const RANGE_ARGS: &[Arg] =
     &[KEY, FROM, TO, LATEST, FILTER_BY_TS, FILTER_BY_VALUE, COUNT, AGGREGATION];
 const RANGE_COMPLEXITY: &str = "O(N) with N samples in the range.";
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY, Arg::word("debug", "DEBUG").optional()],
-        summary: "Tells size, settings, labels and compaction rules of a time series.",
+        summary: "Returns the size, settings, labels and compaction rules of a time series.",
         complexity: "O(1); with DEBUG O(N) with N chunks.",
         script: "> TS.CREATE t\nOK\n> TS.INFO absent\n(error) ERR TSDB: the key does not exist\n",
         ..series_command("ts.info", Arity::AtLeast(2), READ, info)
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: RANGE_ARGS,
-        summary: "Returns the samples between two times, oldest first, as they are or in buckets.",
+        summary: "Returns raw or aggregated samples in a time range, oldest first.",
         complexity: RANGE_COMPLEXITY,
         script: "> TS.ADD t 1 1\n1\n> TS.ADD t 11 2\n11\n> TS.ADD t 12 4\n12\n\
             > TS.RANGE t - + AGGREGATION avg 10\n1) 1) 0\n   2) 1\n2) 1) 10\n   2) 3\n\
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: RANGE_ARGS,
         since: "1.4.0",
-        summary: "Returns the samples between two times, newest first, as they are or in buckets.",
+        summary: "Returns raw or aggregated samples in a time range, newest first.",
         complexity: RANGE_COMPLEXITY,
         script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n\
             > TS.REVRANGE t - +\n1) 1) 2\n   2) 2\n2) 1) 1\n   2) 1\n",
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The bucket that the source of a series is still filling for it.
+/// Returns the open compaction bucket that the source holds for this series.
 pub(super) fn latest(call: &mut Call<'_>, key: &Key<'_>) -> Result<Option<Sample>, NeedsSlots> {
     let source = call.db.peek_series(key).and_then(Series::source).map(Box::<[u8]>::from);
     let Some(source) = source else { return Ok(None) };
@@ -97,7 +97,7 @@ fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
         Range::parse(call.argv, 2, reverse, name)?;
     let latest = if with_latest { latest(call, &key) } else { Ok(None) };
     let Ok(latest) = latest else { return Ok(()) };
-    let series = call.db.peek_series(&key).expect("it was there a moment ago");
+    let series = call.db.peek_series(&key).expect("the series exists");
     let bytes_max = call.settings.string_bytes_max;
     if aggregators.len() <= 1 {
         return reply::samples(call.reply, query.run(series, latest).take(count), bytes_max)
@@ -120,7 +120,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     let Ok(ties) = ties::ties(call, &key) else { return Ok(()) };
-    let series = call.db.peek_series(&key).expect("it was there a moment ago");
+    let series = call.db.peek_series(&key).expect("the series exists");
     call.reply.map(if with_chunks { 16 } else { 14 });
     facts(call.reply, series, &ties);
     if with_chunks {
@@ -199,7 +199,7 @@ fn chunk(reply: &mut Reply, info: ChunkInfo) {
         reply.integer(number);
     }
     reply.simple("bytesPerSample");
-    // With the precision that Redis tells.
+    // Single precision, as in Redis.
     let bytes = if info.samples == 0 { 0.0 } else { info.size_bytes as f32 / info.samples as f32 };
     reply.double(bytes.into());
 }

@@ -5,7 +5,7 @@ use slotward_timeseries::{Label, Sample};
 
 use crate::error::CmdError;
 
-/// A sample: its time and its value.
+/// Writes a sample's timestamp and value.
 #[inline]
 pub(super) fn sample(reply: &mut Reply, sample: Sample) {
     if let Some(millionths) = millionths(sample.value).filter(|_| sample.time < EIGHT_DIGITS.pow(2))
@@ -17,10 +17,10 @@ pub(super) fn sample(reply: &mut Reply, sample: Sample) {
     value(reply, sample.value);
 }
 
-/// An array of at most `count` rows, which `next` writes until it has none. Tells how many there were.
+/// Writes an array of at most `count` rows produced by `next`, and returns their number.
 ///
 /// # Errors
-/// When they have more bytes than this: empty buckets cost the one who asks nothing.
+/// If the rows exceed `bytes_max`. A client can request arbitrarily many empty buckets.
 #[inline]
 pub(super) fn rows(
     reply: &mut Reply,
@@ -39,7 +39,7 @@ pub(super) fn rows(
     Ok(len)
 }
 
-/// The same for samples.
+/// Like `rows`, for samples.
 pub(super) fn samples(
     reply: &mut Reply,
     mut samples: impl Iterator<Item = Sample>,
@@ -48,22 +48,23 @@ pub(super) fn samples(
     rows(reply, usize::MAX, bytes_max, |reply| samples.next().map(|next| sample(reply, next)))
 }
 
-/// A time with a value for each of several aggregators.
+/// Writes a timestamp with one value per aggregator.
 pub(super) fn row(reply: &mut Reply, time: u64, values: impl ExactSizeIterator<Item = f64>) {
     reply.array(1 + values.len());
     reply.integer(time as i64);
     values.for_each(|one| value(reply, one));
 }
 
-/// The value in millionths, if it is a whole number of them from 1 to a billion, as most readings are. With at most 15
-/// digits no other such number gives the same double, so these are its fewest digits.
+/// Returns the value in millionths if that is exact and its magnitude is in `1..1e9`, as for most
+/// readings. Decimals of up to 15 digits map to distinct doubles, so this is the shortest
+/// representation.
 #[inline]
 fn millionths(value: f64) -> Option<i64> {
     let millionths = (value * 1e6 + 0.5f64.copysign(value)) as i64;
     ((1.0..1e9).contains(&value.abs()) && millionths as f64 / 1e6 == value).then_some(millionths)
 }
 
-/// Writes such a sample in one piece, eight digits at a time. That takes a fraction of the time.
+/// Fast path: writes a sample given in millionths, eight digits at a time.
 #[inline]
 fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
     let mark = if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" };
@@ -77,7 +78,7 @@ fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
     text.put(*b"-", usize::from(millionths < 0));
     let millionths = millionths.unsigned_abs();
     let fraction = if millionths < EIGHT_DIGITS {
-        // Below a hundred, one go gives the digits on both sides of the point.
+        // Below 100, one conversion yields both the integer and the fractional digits.
         let all = digits(millionths);
         let zeros = usize::from(all & 0xff == 0);
         text.put((((all | ZEROS) >> (zeros * 8)) as u16).to_le_bytes(), 2 - zeros);
@@ -93,17 +94,17 @@ fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
     out.truncate(end);
 }
 
-/// Room for a short sample, and for what is written beyond its end.
+/// Buffer size for a short sample, including slack for fixed-width writes.
 const TEXT_BYTES: usize = 64;
-/// Numbers below this have eight digits.
+/// Numbers below this have at most eight digits.
 const EIGHT_DIGITS: u64 = 100_000_000;
-/// Makes characters of [`digits`].
+/// Converts the output of [`digits`] to ASCII.
 const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 
-/// The eight digits of such a number, one a byte, the first in the lowest.
+/// Returns the number's eight decimal digits, one per byte, most significant in the lowest byte.
 #[inline]
 fn digits(number: u64) -> u64 {
-    // Halves, quarters and eighths are divided side by side, by multiplying.
+    // SWAR: split into halves, quarters and eighths, dividing all lanes by multiplication.
     let halves = (number / 10_000) | (number % 10_000) << 32;
     let hundreds = ((halves * 10_486) >> 20) & 0x7f_0000_007f;
     let quarters = hundreds | (halves - hundreds * 100) << 16;
@@ -111,14 +112,14 @@ fn digits(number: u64) -> u64 {
     tens | (quarters - tens * 10) << 8
 }
 
-/// A short text that grows.
+/// A fixed-capacity text buffer.
 struct Text<'t> {
     bytes: &'t mut [u8; TEXT_BYTES],
     len: usize,
 }
 
 impl Text<'_> {
-    /// Appends the first `len` of these bytes. To write all is quicker.
+    /// Appends the first `len` bytes. Copies all `N`, which is faster.
     #[inline]
     fn put<const N: usize>(&mut self, bytes: [u8; N], len: usize) {
         self.bytes[self.len..][..N].copy_from_slice(&bytes);
@@ -138,20 +139,20 @@ impl Text<'_> {
     }
 }
 
-/// A value: a double, in RESP2 a simple string with the fewest digits.
+/// Writes a value as a double, or in RESP2 as a simple string in shortest form.
 #[inline]
 pub(super) fn value(reply: &mut Reply, value: f64) {
     if reply.protocol() == Protocol::Resp3 {
         return reply.double(value);
     }
-    /// Below this there are fractions, and whole numbers have no exponent.
+    /// Below this, doubles can be fractional and integers print without an exponent.
     const WHOLE_MAX: f64 = (1u64 << 52) as f64;
     if value.fract() == 0.0 && value.abs() < WHOLE_MAX && (value != 0.0 || value.is_sign_positive())
     {
         return reply.simple(itoa::Buffer::new().format(value as i64));
     }
     if value.abs() > 1.0 && value.abs() < WHOLE_MAX {
-        // Here it needs no exponent.
+        // This range needs no exponent.
         reply.simple(ryu::Buffer::new().format_finite(value));
     } else if value.abs() < 1.0 && value != 0.0 {
         small(reply, value);
@@ -180,7 +181,7 @@ fn small(reply: &mut Reply, value: f64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// A value that is very large, -0, or none.
+/// Formats a very large value, -0 or NaN.
 fn odd(value: f64) -> String {
     if !value.is_finite() {
         let text = if value.is_nan() { "NaN" } else { "Infinity" };
@@ -191,7 +192,7 @@ fn odd(value: f64) -> String {
     }
     let text = format!("{value:e}");
     let (mantissa, exponent) = text.split_once('e').expect("{:e} prints an exponent");
-    // A large number without zeros at its end has no exponent either.
+    // A large number without trailing zeros has no exponent either.
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
     if exponent.parse::<usize>() == Ok(digits - 1) {
         return format!("{value}");
@@ -219,7 +220,7 @@ pub(super) fn labels<'a>(
     }
 }
 
-/// What a label is called and says.
+/// Returns a label's name and value.
 pub(super) fn pair(label: &Label) -> (&[u8], Option<&[u8]>) {
     (&label.name, Some(&label.value))
 }

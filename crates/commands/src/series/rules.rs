@@ -1,4 +1,4 @@
-//! Compaction rules: one series fills another with the buckets of its samples.
+//! Compaction rules, which downsample one series into another.
 
 use slotward_timeseries::Rule;
 
@@ -17,7 +17,7 @@ const BOTH_KEYS: &[Keys] = &[Keys::range(1, 1, 1, Access::CHANGE)];
 const SOURCE: Arg = Arg::key("source-key");
 const DEST: Arg = Arg::key("destination-key");
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: BOTH_KEYS,
@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("bucket-duration"),
             Arg::integer("align-timestamp").optional(),
         ],
-        summary: "Lets a time series fill another one with the buckets of its new samples.",
+        summary: "Adds a compaction rule that downsamples new samples into another series.",
         script: "> TS.CREATE {t}\nOK\n> TS.CREATE {t}:avg\nOK\n\
             > TS.CREATERULE {t} {t}:avg AGGREGATION avg 10\nOK\n\
             > TS.ADD {t} 1 1\n1\n> TS.ADD {t} 2 3\n2\n> TS.ADD {t} 12 5\n12\n\
@@ -76,13 +76,13 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     call.check_access(Indirect::Read(source.bytes))?;
     let Ok(ties_of_source) = ties::ties(call, &source) else { return Ok(()) };
-    // Rules do not follow each other, and a series has one source.
+    // Rules cannot be chained, and a series has only one source.
     refuse_if(
         ties_of_source.source.is_some(),
         "ERR TSDB: the source key already has a source rule",
     )?;
     call.db.series(&dest).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
-    // A script may name such keys.
+    // A script can pass keys from different slots.
     if call.settings.cluster_enabled && source.slot != dest.slot {
         return Err(CmdError::text("CROSSSLOT Keys in request don't hash to the same slot"));
     }
@@ -95,10 +95,10 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
         !ties_of_dest.dests.is_empty(),
         "ERR TSDB: the destination key already has a dst rule",
     )?;
-    let filled = call.db.series_mut(&dest)?.expect("it was there a moment ago");
+    let filled = call.db.series_mut(&dest)?.expect("the series exists");
     ties_of_dest.settle(filled);
     filled.set_source(Some(source.bytes));
-    let series = call.db.series_mut(&source)?.expect("it was there a moment ago");
+    let series = call.db.series_mut(&source)?.expect("the series exists");
     ties_of_source.settle(series);
     series.rules_mut().push(Rule::new(dest.bytes, aggregator, duration, align));
     if source.slot != dest.slot {
@@ -122,9 +122,9 @@ fn delete(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !has_rule || !ties::is_filled_by(call, dest.bytes, source.bytes) {
         return Err(CmdError::text("ERR TSDB: compaction rule does not exist"));
     }
-    let series = call.db.series_mut(&source)?.expect("it was there a moment ago");
+    let series = call.db.series_mut(&source)?.expect("the series exists");
     series.rules_mut().retain(|rule| *rule.dest != *dest.bytes);
-    call.db.series_mut(&dest)?.expect("it was looked at").set_source(None);
+    call.db.series_mut(&dest)?.expect("the destination exists").set_source(None);
     call.notify(EventClass::MODULE, "ts.deleterule:src", source.bytes);
     call.notify(EventClass::MODULE, "ts.deleterule:dest", dest.bytes);
     call.effects.changed(1);

@@ -1,9 +1,9 @@
-//! What is asked of all series with some labels: `TS.MGET`, `TS.MRANGE`, `TS.MREVRANGE`, `TS.QUERYINDEX`,
+//! Queries by label filter: `TS.MGET`, `TS.MRANGE`, `TS.MREVRANGE`, `TS.QUERYINDEX`,
 //! `TS.QUERYLABELS`.
 //!
-//! The series are in many slots, and in a cluster on many nodes. So this is done in parts: whoever holds a
-//! slot gives a [`FoundSeries`] for each series that fits, and whoever was asked makes the reply of all of
-//! them. It is the server that goes over slots and nodes.
+//! Matching series span slots and, in a cluster, nodes. Each slot yields a [`SeriesMatch`] per
+//! matching series, and the coordinator merges them into the reply. The server performs the
+//! fan-out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,25 +25,25 @@ const SHOWN: Arg = Arg::one_of(
 )
 .optional();
 
-/// A question about all series with some labels.
+/// A query over all series that match a label filter.
 #[derive(Debug)]
 pub struct SeriesSearch {
     matchers: Vec<Matcher>,
     what: What,
 }
 
-/// What a question is about.
+/// The kind of a multi-series query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeriesForm {
-    /// Which series there are.
+    /// The keys of the matching series.
     Keys,
-    /// Which labels they have, or which values of one.
+    /// Label names, or the values of one label.
     Labels,
     /// The newest sample of each.
     Newest,
-    /// Samples between two times.
+    /// Samples in a time range, oldest first.
     Samples,
-    /// The same, newest first.
+    /// Samples in a time range, newest first.
     SamplesNewestFirst,
 }
 
@@ -56,7 +56,7 @@ impl SeriesForm {
         SeriesForm::SamplesNewestFirst,
     ];
 
-    /// Its name, which stands before the arguments.
+    /// The name that precedes the query's arguments.
     pub const fn name(self) -> &'static str {
         match self {
             SeriesForm::Keys => "keys",
@@ -90,7 +90,7 @@ enum What {
     },
 }
 
-/// Which labels are replied.
+/// The labels to include in the reply.
 #[derive(Debug)]
 enum Shown {
     Nothing,
@@ -98,24 +98,24 @@ enum Shown {
     These(Vec<Box<[u8]>>),
 }
 
-/// Series with the same value of a label become one.
+/// `GROUPBY`: merges series that share a label value.
 #[derive(Debug)]
 struct Group {
     label: Box<[u8]>,
     reducer: Aggregator,
 }
 
-/// What a question gets to know of one series.
+/// The query result for one series.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FoundSeries {
     key: Box<[u8]>,
     labels: Vec<Label>,
-    /// With several aggregators each time is there once for each of them.
+    /// With several aggregators, each timestamp appears once per aggregator.
     samples: Vec<Sample>,
 }
 
 const NO_LABELS: CmdError = CmdError::text("ERR TSDB: failed parsing labels");
-/// Words that end a list of labels.
+/// Keywords that terminate a label list.
 const OPTIONS: &[&str] = &[
     "WITHLABELS",
     "SELECTED_LABELS",
@@ -134,9 +134,9 @@ const OPTIONS: &[&str] = &[
 ];
 
 impl SeriesSearch {
-    /// Arguments of `TS.QUERYINDEX`, …
+    /// Arguments of `TS.QUERYINDEX`.
     pub const KEYS_ARGS: &[Arg] = &[FILTER];
-    /// … of `TS.QUERYLABELS`, …
+    /// Arguments of `TS.QUERYLABELS`.
     pub const LABELS_ARGS: &[Arg] = &[
         Arg::one_of(
             "subtype",
@@ -144,9 +144,9 @@ impl SeriesSearch {
         ),
         FILTER.token("FILTER").optional(),
     ];
-    /// … of `TS.MGET`, …
+    /// Arguments of `TS.MGET`.
     pub const NEWEST_ARGS: &[Arg] = &[LATEST, SHOWN, FILTER.token("FILTER")];
-    /// … of `TS.MRANGE` and `TS.MREVRANGE`.
+    /// Arguments of `TS.MRANGE` and `TS.MREVRANGE`.
     pub const SAMPLES_ARGS: &[Arg] = &[
         FROM,
         TO,
@@ -163,10 +163,10 @@ impl SeriesSearch {
             .optional(),
     ];
 
-    /// Reads a question: its [form](SeriesForm), and the arguments of the command that asks it.
+    /// Parses a query: its [kind](SeriesQueryKind), followed by the command's arguments.
     ///
     /// # Errors
-    /// When these are none.
+    /// If the arguments are invalid.
     pub fn parse(words: Args<'_>) -> Result<SeriesSearch, CmdError> {
         let form = words.get(0).and_then(SeriesForm::from_name).ok_or(CmdError::Syntax)?;
         match form {
@@ -240,23 +240,23 @@ impl SeriesSearch {
         }
         let matchers = matchers(argv.to(end).from(filter + 1))?;
         let group = group_at.map(|at| Group::parse(argv, at, name)).transpose()?;
-        // Series are put together from the oldest sample on.
+        // Grouped series are merged in ascending time order.
         range.query.reverse &= group.is_none();
         let what = What::Samples { shown, range, group, reverse, with_empty: exclude_at.is_none() };
         Ok(SeriesSearch { matchers, what })
     }
 
-    /// What the labels of a series must be like.
+    /// The label filter.
     pub fn matchers(&self) -> &[Matcher] {
         &self.matchers
     }
 
-    /// Whether series that the client may not read are left out. If not, they make it fail.
+    /// Whether series that the client may not read are skipped instead of failing the query.
     pub fn passes_over_forbidden(&self) -> bool {
         matches!(self.what, What::Labels(_))
     }
 
-    /// Whether [`SeriesSearch::look_at`] wants to know what the source of a series is still filling.
+    /// Whether [`SeriesSearch::evaluate`] needs the open compaction bucket from the series' source.
     pub fn wants_latest(&self) -> bool {
         match &self.what {
             What::Keys | What::Labels(_) => false,
@@ -265,8 +265,8 @@ impl SeriesSearch {
         }
     }
 
-    /// What the question gets to know of the series at a key, if its labels still fit. It is larger than
-    /// `bytes_max` if there would be more than that: then it is not all.
+    /// Evaluates the query on one series, if its labels still match. A result larger than
+    /// `bytes_max` may be truncated.
     pub fn look_at(
         &self,
         key: &[u8],
@@ -286,7 +286,7 @@ impl SeriesSearch {
             }
             What::Samples { shown, range, group, with_empty, .. } => {
                 let count = if group.is_some() { usize::MAX } else { range.count };
-                // Empty buckets cost the one who asks nothing.
+                // Bound the result, since a client can request arbitrarily many empty buckets.
                 let row_bytes = size_of::<Sample>() * range.aggregators.len().max(1);
                 let samples =
                     samples_of(range, series, latest, count.min(bytes_max / row_bytes + 1));
@@ -300,7 +300,7 @@ impl SeriesSearch {
         Some(FoundSeries { key: key.into(), labels, samples })
     }
 
-    /// Replies what was found, each series once, in any order.
+    /// Writes the reply. `found` must hold each series once, in any order.
     pub fn reply(&self, mut found: Vec<FoundSeries>, reply: &mut Reply) {
         found.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         match &self.what {
@@ -351,7 +351,7 @@ impl SeriesSearch {
     }
 }
 
-/// So many rows of a series, each as a sample for every aggregator.
+/// Returns up to `count` rows, flattened to one sample per aggregator.
 fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usize) -> Vec<Sample> {
     if range.aggregators.len() <= 1 {
         return range.query.run(series, latest).take(count).collect();
@@ -365,7 +365,7 @@ fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usi
     samples
 }
 
-/// Writes what [`samples_of`] gave for so many aggregators.
+/// Writes the output of [`samples_of`] as rows.
 fn rows(reply: &mut Reply, all: &[Sample], aggregators: usize) {
     if aggregators <= 1 {
         return samples(reply, all);
@@ -376,7 +376,7 @@ fn rows(reply: &mut Reply, all: &[Sample], aggregators: usize) {
     }
 }
 
-/// Reads the matchers that `FILTER` has.
+/// Parses the matchers of `FILTER`.
 fn matchers(words: Args<'_>) -> Result<Vec<Matcher>, CmdError> {
     let matchers: Option<Vec<Matcher>> = words.iter().map(Matcher::parse).collect();
     let matchers = matchers.ok_or(NO_LABELS)?;
@@ -387,7 +387,7 @@ fn matchers(words: Args<'_>) -> Result<Vec<Matcher>, CmdError> {
     }
 }
 
-/// Begins an answer about so many series: a map, in RESP2 an array.
+/// Writes the reply header for `len` series: a map, or an array in RESP2.
 fn begin(reply: &mut Reply, len: usize) {
     match reply.protocol() {
         Protocol::Resp2 => reply.array(len),
@@ -395,7 +395,7 @@ fn begin(reply: &mut Reply, len: usize) {
     }
 }
 
-/// Begins what is told of one series beside its name.
+/// Writes a series' name and the header for its `parts` elements.
 fn begin_series(reply: &mut Reply, name: &[u8], parts: usize) {
     if reply.protocol() == Protocol::Resp2 {
         reply.array(parts + 1);
@@ -457,7 +457,7 @@ impl Shown {
 }
 
 impl Group {
-    /// Reads `GROUPBY label REDUCE reducer`, which stands at the end.
+    /// Parses the trailing `GROUPBY label REDUCE reducer`.
     fn parse(argv: Args<'_>, at: usize, name: &'static str) -> Result<Group, CmdError> {
         let words: Vec<&[u8]> = argv.from(at + 1).iter().collect();
         let [label, reduce, reducer] = words[..] else { return Err(CmdError::WrongArgCount(name)) };
@@ -512,13 +512,13 @@ impl Group {
     }
 }
 
-/// How series travel between nodes: lengths as `u32`, times and values as `u64`, all little-endian.
+/// Wire format between nodes: lengths as `u32`, timestamps and values as `u64`, all little-endian.
 ///
 /// ```text
 /// {key, labels {name, value}, samples {time, value}}
 /// ```
 impl FoundSeries {
-    /// Bytes that [`FoundSeries::decode`] reads.
+    /// Serializes results for [`SeriesMatch::decode`].
     pub fn encode(found: &[FoundSeries]) -> Vec<u8> {
         let mut out = Vec::new();
         let len = |out: &mut Vec<u8>, len: usize| {
@@ -545,7 +545,7 @@ impl FoundSeries {
         out
     }
 
-    /// The series in these bytes, if they are what [`FoundSeries::encode`] makes.
+    /// Parses the output of [`SeriesMatch::encode`]. Returns `None` if it is malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<Vec<FoundSeries>> {
         let mut found = Vec::new();
         while !bytes.is_empty() {
@@ -570,7 +570,7 @@ impl FoundSeries {
         &self.key
     }
 
-    /// How many bytes it takes, more or less.
+    /// Approximate size in bytes.
     pub fn size(&self) -> usize {
         size_of::<FoundSeries>() + self.key.len() + self.samples.len() * size_of::<Sample>()
     }

@@ -1,4 +1,4 @@
-//! `TS.NRANGE` and `TS.NREVRANGE`: several series side by side, a row for each time.
+//! `TS.NRANGE` and `TS.NREVRANGE`: several series joined by timestamp.
 
 use slotward_resp::OwnedArgs;
 use slotward_timeseries::{Aggregator, Rows};
@@ -15,7 +15,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
 
-/// The most values of a row. Each has some samples of its series decoded.
+/// Maximum number of values per row. Each column buffers some decoded samples.
 const COLUMNS_MAX: usize = 10_000;
 
 const SEVERAL: Command = Command {
@@ -36,10 +36,10 @@ const SEVERAL: Command = Command {
     ..series_command("ts.nrange", Arity::AtLeast(5), READ, |call| rows(call, false))
 };
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        summary: "Returns the samples of several time series side by side, oldest first.",
+        summary: "Returns the samples of several time series joined by timestamp, oldest first.",
         script: "> TS.ADD {t}a 1 10\n1\n> TS.ADD {t}b 2 20\n2\n\
             > TS.NRANGE 2 {t}a {t}b - + COUNT 1\n1) 1) 1\n   2) 1) 10\n      2) NaN\n\
             > TS.NRANGE 2 {t}a {t}b - + AGGREGATION count min,max 10\n1) 1) 0\n   2) 1) 1\n      2) 20\n      3) 20\n\
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: SEVERAL.args,
         since: SEVERAL.since,
         complexity: SEVERAL.complexity,
-        summary: "Returns the samples of several time series side by side, newest first.",
+        summary: "Returns the samples of several time series joined by timestamp, newest first.",
         script: "> TS.ADD {t}a 1 10\n1\n> TS.ADD {t}b 2 20\n2\n\
             > TS.NREVRANGE 2 {t}a {t}b - + COUNT 1\n1) 1) 2\n   2) 1) NaN\n      2) 20\n",
         ..series_command("ts.nrevrange", Arity::AtLeast(5), READ, |call| rows(call, true))
@@ -80,7 +80,7 @@ fn parse(
         return Err(CmdError::text(UNEQUAL));
     }
     let aggregators = lists.into_iter().map(range::aggregators).collect::<Result<_, _>>()?;
-    // With the first list alone it is the range of one series.
+    // Keeping only the first aggregator list gives the single-series syntax.
     let of_one: OwnedArgs =
         words.to(at + 2).iter().chain(words.from(at + 1 + keys).iter()).collect();
     Ok((Range::parse(of_one.as_args(), 0, reverse, name)?, aggregators))
@@ -105,7 +105,7 @@ fn rows(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     }
     let mut all = Vec::new();
     for ((key, latest), aggregators) in found.iter().zip(&aggregators) {
-        let series = call.db.series_again(key).expect("it was there a moment ago");
+        let series = call.db.series_again(key).expect("the series exists");
         all.push(range.query.rows(series, *latest, aggregators));
     }
     let mut values = Vec::new();

@@ -1,4 +1,4 @@
-//! Series by their commands: what replicas get, rules between slots, and what many series are asked.
+//! Tests of time series propagation, cross-slot rules and multi-series queries.
 
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 use slotward_timeseries::{Encoding, Ignore, Policy, Sample, Series, Settings};
@@ -76,7 +76,7 @@ fn a_rule_fills_a_series_in_another_slot() {
         "1) 1) 0   2) 32) 1) 10   2) 53) 1) 20   2) 7"
     );
     assert_eq!(node.run("TS.GET to LATEST"), "1) 40\n2) 8");
-    // A late sample changes what was handed on, and so does a removal.
+    // Late samples and deletions update buckets that were already compacted.
     assert_eq!(node.run("TS.ADD from 3 4"), "3");
     assert_eq!(node.run("TS.DEL from 15 15"), "1");
     assert_eq!(node.run("TS.RANGE to - +").replace('\n', ""), "1) 1) 0   2) 72) 1) 20   2) 7");
@@ -135,7 +135,7 @@ fn ties_follow_names_and_end_with_keys() {
     assert_eq!(deleted.replica().digest(deleted.now), deleted.digest(deleted.now));
 }
 
-/// Asks these series, as a server would.
+/// Queries these series as the server would.
 fn ask(series: &[(&str, Series)], protocol: Protocol, words: &str) -> String {
     let words: OwnedArgs = words.split(' ').map(str::as_bytes).collect();
     let mut reply = Reply::new(Vec::new(), protocol);
@@ -172,7 +172,7 @@ fn what_a_command_does_not_say_the_settings_say_and_replicas_hear_of_it() {
         ("TS.ADD t 400 2", "(error) ERR TSDB: Timestamp is older than retention"),
         ("TS.INCRBY u 3 TIMESTAMP 7", "7"),
         ("TS.CREATE v RETENTION 9", "OK"),
-        // Here the command says it all.
+        // Here the command specifies every option.
         (
             "TS.ADD w 1 1 RETENTION 0 CHUNK_SIZE 128 ENCODING COMPRESSED DUPLICATE_POLICY SUM IGNORE 0 0",
             "1",

@@ -1,35 +1,35 @@
-//! What ties a series to others: the series that fills it, and those that its rules fill.
+//! Compaction rule links between a series, its source and its destinations.
 //!
-//! Both ends name each other's keys. A key that was deleted, or made anew, is no end any more: the other
-//! end finds that out when it matters, as in Redis. The other keys may be in slots that are not held.
-//! Then the call asks for them, has changed nothing, and is run again.
+//! Each side stores the other's key. Deleting or recreating a key breaks the link, which the other
+//! side detects lazily, as in Redis. If a linked key's slot is not locked, the call requests it
+//! before changing anything and is retried.
 
 use slotward_keyspace::Key;
 use slotward_timeseries::Series;
 
 use crate::call::Call;
 
-/// The call needs slots that it has asked for: it is to end without a reply.
+/// The call has requested more slots and must return without a reply.
 #[derive(Debug)]
 pub(crate) struct NeedsSlots;
 
-/// Which of a series' ties hold.
+/// The valid links of a series.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ties {
-    /// The series that fills it.
+    /// The source series.
     pub(super) source: Option<Box<[u8]>>,
-    /// The series that its rules fill.
+    /// The destinations of its rules.
     pub(super) dests: Vec<Box<[u8]>>,
 }
 
 impl Ties {
-    /// Whether the series knows of more ties than there are.
+    /// Whether `series` stores stale links.
     fn are_fewer(&self, series: &Series) -> bool {
         self.source.is_none() && series.source().is_some()
             || self.dests.len() < series.rules().len()
     }
 
-    /// Lets a series forget those that do not hold.
+    /// Removes stale links from `series`.
     pub(super) fn settle(&self, series: &mut Series) {
         if self.are_fewer(series) {
             series.set_source(self.source.as_deref());
@@ -38,8 +38,8 @@ impl Ties {
     }
 }
 
-/// Whether the slot of each key is held, or never will be: the slots of a cluster are apart. Asks for those
-/// that are missing.
+/// Requests the slots of `keys` that are not locked. Always succeeds in cluster mode, where links
+/// cannot cross slots.
 pub(super) fn reach<'k>(
     call: &mut Call<'_>,
     keys: impl IntoIterator<Item = &'k [u8]>,
@@ -55,7 +55,7 @@ pub(super) fn reach<'k>(
     if is_missing { Err(NeedsSlots) } else { Ok(()) }
 }
 
-/// Looks at another series, if it can be reached and is one.
+/// Calls `look` with the series at `key`, if it exists and its slot is locked.
 pub(super) fn look_at<R>(
     call: &mut Call<'_>,
     key: &[u8],
@@ -65,12 +65,12 @@ pub(super) fn look_at<R>(
     if call.db.holds(key.slot) { call.db.peek_series(&key).map(look) } else { None }
 }
 
-/// Whether the series at `dest` is filled by the one at `source`.
+/// Whether `source` is the compaction source of `dest`.
 pub(super) fn is_filled_by(call: &mut Call<'_>, dest: &[u8], source: &[u8]) -> bool {
     look_at(call, dest, |series| series.source() == Some(source)).unwrap_or(false)
 }
 
-/// The ties that hold of the series at the key.
+/// Returns the valid links of the series at `key`.
 pub(super) fn ties(call: &mut Call<'_>, key: &Key<'_>) -> Result<Ties, NeedsSlots> {
     let (source, mut dests) = match call.db.peek_series(key) {
         Some(series) if series.source().is_some() || !series.rules().is_empty() => {
@@ -87,7 +87,7 @@ pub(super) fn ties(call: &mut Call<'_>, key: &Key<'_>) -> Result<Ties, NeedsSlot
     Ok(Ties { source, dests })
 }
 
-/// The series at one key is about to be at another: those that it is tied to learn of the new name.
+/// Updates the linked series before `from` is renamed to `to`.
 pub(crate) fn rename(call: &mut Call<'_>, from: &Key<'_>, to: &Key<'_>) -> Result<(), NeedsSlots> {
     let Ties { source, dests } = ties(call, from)?;
     if let Some(source) = source {

@@ -1,4 +1,4 @@
-//! Commands that make series and put samples into them.
+//! Commands that create series and write samples.
 
 use slotward_keyspace::{ExpiryPolicy, Key, Kind, Value};
 use slotward_timeseries::{Encoding, Policy, Sample, Series, Settings};
@@ -35,12 +35,12 @@ const STEP_ARGS: &[Arg] = &[
     LABELS,
 ];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, RETENTION, ENCODING, CHUNK_SIZE, DUPLICATE_POLICY, IGNORE, LABELS],
-        summary: "Makes an empty time series.",
+        summary: "Creates an empty time series.",
         script: "> TS.CREATE t RETENTION 60000 LABELS room kitchen\nOK\n\
             > TS.CREATE t\n(error) ERR TSDB: key already exists\n\
             > TS.CREATE u CHUNK_SIZE 50\n(error) ERR TSDB: CHUNK_SIZE value must be a multiple of 8 \
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             IGNORE,
             LABELS,
         ],
-        summary: "Adds a sample to a time series, which is made if there is none. Returns its time.",
+        summary: "Adds a sample to a time series, creating it if needed. Returns the timestamp.",
         complexity: SAMPLE_COMPLEXITY,
         script: "> TS.ADD t 1000 20.5 LABELS room kitchen\n1000\n> TS.ADD t * 21\n1700000000000\n\
             > TS.ADD t 1000 1\n(error) ERR TSDB: Error at upsert, update is not supported when \
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::range(1, -1, 3, Access::READ_UPDATE)],
         args: &[Arg::block("sample", &[KEY, TIME, VALUE]).multiple()],
-        summary: "Adds samples to time series that exist. Returns for each its time, or why not.",
+        summary: "Adds samples to existing time series. Returns a timestamp or an error for each.",
         complexity: "O(N*M) with N samples and M compaction rules; more for late samples.",
         script: "> TS.CREATE {t}1\nOK\n> TS.CREATE {t}2\nOK\n> TS.MADD {t}1 1 10 {t}2 1 20 {t}3 1 30\n1) 1\n2) 1\n\
             3) (error) ERR TSDB: the key is not a TSDB key\n> TS.MADD {t}1 * 1 {t}2 5 x\n1) 1700000000000\n\
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: STEP_ARGS,
-        summary: "Adds a sample that is larger than the newest one by this value.",
+        summary: "Adds a sample equal to the newest value plus an increment.",
         complexity: SAMPLE_COMPLEXITY,
         script: "> TS.INCRBY t 5 TIMESTAMP 10\n10\n> TS.INCRBY t 5 TIMESTAMP 20\n20\n> TS.GET t\n1) 20\n2) 10\n\
             > TS.INCRBY t 1 TIMESTAMP 5\n(error) TSDB: timestamp must be equal to or higher than the maximum \
@@ -102,7 +102,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: STEP_ARGS,
-        summary: "Adds a sample that is smaller than the newest one by this value.",
+        summary: "Adds a sample equal to the newest value minus a decrement.",
         complexity: SAMPLE_COMPLEXITY,
         script: "> TS.DECRBY t 5 TIMESTAMP 10\n10\n> TS.GET t\n1) 10\n2) -5\n",
         ..series_command("ts.decrby", Arity::AtLeast(3), WRITE, |call| step(call, -1.0))
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: CHANGE_KEY,
         args: &[KEY, Arg::integer("from"), Arg::integer("to")],
         since: "1.6.0",
-        summary: "Removes the samples between two times. Returns how many there were.",
+        summary: "Removes the samples in a time range and returns the number removed.",
         complexity: "O(N) with N samples in the chunks that are touched.",
         script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.ADD t 3 3\n3\n> TS.DEL t 1 2\n2\n\
             > TS.RANGE t - +\n1) 1) 3\n   2) 3\n> TS.DEL t x 2\n(error) ERR TSDB: wrong fromTimestamp\n",
@@ -121,7 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const NOT_SERIES: CmdError = CmdError::text("ERR TSDB: the key is not a TSDB key");
 
-/// The policy has refused a second sample for a time.
+/// The error for a sample that the duplicate policy rejects.
 fn blocked(policy: Policy) -> CmdError {
     CmdError::text(if policy == Policy::Block {
         "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode"
@@ -144,10 +144,11 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Puts a new series at the key. Replicas are told all its settings if ours are not the usual ones, since theirs may
-/// differ; whether that was so. Then they have to be told the command, too.
+/// Creates a series. With non-standard defaults, propagates an explicit `TS.CREATE`, since replicas
+/// may be configured differently, and returns true. The caller must then propagate its own write
+/// explicitly.
 fn insert(call: &mut Call<'_>, key: &Key<'_>, options: Options) -> bool {
-    // What the master has made is made.
+    // Replicated commands must not depend on this node's configured defaults.
     let is_applied = call.db.policy() == ExpiryPolicy::Ignore;
     let defaults = if is_applied { Settings::default() } else { call.settings.series };
     let series = options.into_series(&defaults);
@@ -159,7 +160,7 @@ fn insert(call: &mut Call<'_>, key: &Key<'_>, options: Options) -> bool {
     is_told
 }
 
-/// The command that makes such a series.
+/// Builds the `TS.CREATE` command for this series.
 fn creation(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
     let settings = series.settings();
     let encoding = match settings.encoding {
@@ -189,7 +190,7 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
     let series = call.db.series_mut(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     series.set_settings(options.over(series.settings()));
     if let Some(labels) = options.labels.take() {
-        call.db.set_series_labels(&key, labels).expect("it was a series a moment ago");
+        call.db.set_series_labels(&key, labels).expect("the key holds a series");
     }
     call.notify(EventClass::MODULE, "ts.alter", key.bytes);
     call.effects.changed(1);
@@ -201,14 +202,14 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
 enum NotAdded {
     /// There is no such key.
     Absent,
-    /// Slots are missing, and have been asked for.
+    /// More slots have been requested.
     Needs(NeedsSlots),
-    /// This is wrong with it.
+    /// The sample was rejected.
     Error(CmdError),
 }
 
-/// Adds a sample to the series at the key, and hands on what its rules make of it. Gives the time that is
-/// replied: another one if the sample is not worth keeping.
+/// Adds a sample and applies the compaction rules. Returns the timestamp to reply with: the newest
+/// existing one if `IGNORE` drops the sample.
 fn add_sample(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -272,7 +273,7 @@ fn add_and_hand_on(
         .map(|dest| &**dest)
         .filter(|dest| !ties::is_filled_by(call, dest, key.bytes))
         .collect();
-    let series = call.db.series_mut(key).ok().flatten().expect("it was there a moment ago");
+    let series = call.db.series_mut(key).ok().flatten().expect("the series exists");
     let Ok(handed) = series.add(sample, policy) else {
         call.db.unchanged();
         return Err(NotAdded::Error(blocked(policy)));
@@ -281,7 +282,7 @@ fn add_and_hand_on(
     call.effects.changed(1);
     for handed in handed.into_iter().filter(|handed| !gone.contains(&&*handed.dest)) {
         let dest = call.db.key(&handed.dest);
-        let series = call.db.series_mut(&dest).ok().flatten().expect("it was looked at");
+        let series = call.db.series_mut(&dest).ok().flatten().expect("the destination exists");
         series.receive(handed.sample, handed.is_late);
         if !handed.is_late {
             call.notify(EventClass::MODULE, "ts.add:dest", dest.bytes);
@@ -321,7 +322,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The time that is replied; `None` if the call needs slots and is to end.
+/// Returns the timestamp to reply with, or `None` if the call must be retried with more slots.
 fn time_told(added: Result<u64, NotAdded>) -> Result<Option<u64>, CmdError> {
     match added {
         Ok(time) => Ok(Some(time)),
@@ -331,7 +332,7 @@ fn time_told(added: Result<u64, NotAdded>) -> Result<Option<u64>, CmdError> {
     }
 }
 
-/// Propagates the command with this time in the place of an argument.
+/// Propagates the command with the argument at `index` replaced by `time`.
 fn propagate_at(call: &mut Call<'_>, index: usize, time: u64) {
     let mut digits = itoa::Buffer::new();
     let time = digits.format(time).as_bytes();
@@ -344,7 +345,7 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
     if argv.len() % 3 != 1 {
         return Err(CmdError::WrongArgCount("ts.madd"));
     }
-    // All slots first: a command that is run again must not have changed anything.
+    // Acquire all slots first, because a retried command must not have changed anything.
     let mut dests = Vec::new();
     for at in (1..argv.len()).step_by(3) {
         let key = call.key(at);
@@ -373,7 +374,7 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
             Err(NotAdded::Absent) => call.reply.error(&NOT_SERIES.to_string()),
             Err(NotAdded::Error(error)) => call.reply.error(&error.to_string()),
-            Err(NotAdded::Needs(NeedsSlots)) => unreachable!("all slots were reached before"),
+            Err(NotAdded::Needs(NeedsSlots)) => unreachable!("all slots are already locked"),
         }
     }
     let is_clock = |at: usize| at % 3 == 2 && &argv[at] == b"*";
@@ -387,7 +388,7 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// `INCRBY` and `DECRBY`: the newest value, so many more.
+/// `TS.INCRBY` and `TS.DECRBY`: adds a delta to the newest value.
 fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
     let name = if sign > 0.0 { "ts.incrby" } else { "ts.decrby" };
     let key = call.key(1);
@@ -421,7 +422,7 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
         match at {
             Some(at) => propagate_at(call, at, time),
             None => {
-                // Before the options: labels go on to the end.
+                // Insert before the options, because `LABELS` consumes all remaining arguments.
                 let mut digits = itoa::Buffer::new();
                 let time = [&b"TIMESTAMP"[..], digits.format(time).as_bytes()];
                 let (argv, rest) = (call.argv, call.argv.from(3));
@@ -447,13 +448,14 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let Ok(ties) = ties::ties(call, &key) else { return Ok(()) };
     ties.dests.iter().try_for_each(|dest| call.check_access(Indirect::Write(dest)))?;
-    let series = call.db.series_mut(&key).ok().flatten().expect("it was there a moment ago");
+    let series = call.db.series_mut(&key).ok().flatten().expect("the series exists");
     let removed = series.remove(from, to);
     if removed == 0 && !series.is_tied() {
         call.db.unchanged();
     } else {
         ties.settle(series);
-        // Also where nothing was removed: what somebody else has put into these buckets goes, as in Redis.
+        // Even if nothing was removed, samples written directly into these destination buckets are
+        // deleted, as in Redis.
         for rule in 0..ties.dests.len() {
             revise(call, &key, rule, (from, to), newest);
         }
@@ -464,9 +466,9 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Lets the series that a rule fills follow the removal of samples.
+/// Updates a rule's destination after source samples were deleted.
 fn revise(call: &mut Call<'_>, key: &Key<'_>, rule: usize, times: (u64, u64), newest: u64) {
-    const THERE: &str = "both ends of a rule were looked at";
+    const THERE: &str = "the rule's source and destination exist";
     let series = call.db.series_mut(key).ok().flatten().expect(THERE);
     let revised = series.revise(rule, times, newest);
     let dest = series.rules()[rule].dest.clone();

@@ -1,4 +1,4 @@
-//! How many members a combination of sets has: `SINTERCARD`, `SUNIONCARD`, `SDIFFCARD`.
+//! Cardinality of set operations: `SINTERCARD`, `SUNIONCARD`, `SDIFFCARD`.
 
 use slotward_keyspace::{Key, Set};
 
@@ -14,14 +14,14 @@ const NUMKEYS: Arg = Arg::integer("numkeys");
 const KEY: Arg = Arg::key("key").multiple();
 const LIMIT: Arg = Arg::integer("limit").token("LIMIT").optional();
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, LIMIT],
         since: "7.0.0",
-        summary: "Tells how many members all sets share.",
-        complexity: "O(N*M) with the smallest set and the number of sets.",
+        summary: "Counts the members in the intersection of sets.",
+        complexity: "O(N*M) with N members in the smallest of M sets.",
         run: Run::Data(sintercard),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 2 3\n2\n> SINTERCARD 2 {s}1 {s}2\n2\n\
             > SINTERCARD 2 {s}1 {s}2 LIMIT 1\n1\n> SINTERCARD 0 {s}1\n\
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, Arg::word("approx", "APPROX").optional(), LIMIT],
         since: "8.10.0",
-        summary: "Tells how many members any of the sets has, or about how many.",
+        summary: "Counts the members in the union of sets, exactly or approximately.",
         complexity: ALL_SETS,
         run: Run::Data(sunioncard),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 3 x\n2\n> SUNIONCARD 3 {s}1 {s}2 {s}0\n4\n\
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, LIMIT],
         since: "8.10.0",
-        summary: "Tells how many members the first set has and no other set.",
+        summary: "Counts the members of the first set that are in none of the others.",
         complexity: ALL_SETS,
         run: Run::Data(sdiffcard),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 2 x\n2\n> SDIFFCARD 2 {s}1 {s}2\n2\n\
@@ -56,10 +56,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// `numkeys key… [LIMIT limit] [APPROX]`, taken apart.
+/// Parsed `numkeys key… [LIMIT limit] [APPROX]`.
 struct Asked<'a> {
     keys: Vec<Key<'a>>,
-    /// Where counting may stop.
+    /// Counting may stop at this value.
     limit: usize,
     approximate: bool,
 }
@@ -93,7 +93,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// Counts a combination whose members come out distinct.
+/// Counts the result of an operation that yields no duplicates.
 fn count(call: &mut Call<'_>, how: Combine) -> Result<(), CmdError> {
     let asked = Asked::parse(call, false)?;
     let values = call.db.values(&asked.keys);
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(node.run("SUNIONCARD 2 a b"), "9000");
         assert_eq!(node.run("SUNIONCARD 2 a b LIMIT 8999"), "8999");
         let about: i64 = node.run("SUNIONCARD 2 a b APPROX").parse().unwrap();
-        // Six standard errors; members and hash are always the same.
+        // Six standard errors. The members and the hash function are fixed.
         assert!((about - 9000).abs() < 450, "{about} is not about 9000");
         assert_eq!(node.run("SUNIONCARD 2 a b APPROX LIMIT 100"), "100");
     }

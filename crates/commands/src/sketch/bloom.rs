@@ -28,12 +28,12 @@ const ITEMS: Arg = ITEM.multiple();
 const EXPANSION: Arg = Arg::integer("expansion").token("EXPANSION").optional();
 const NONSCALING: Arg = Arg::word("nonscaling", "NONSCALING").optional();
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::double("error-rate"), Arg::integer("capacity"), EXPANSION, NONSCALING],
-        summary: "Makes an empty Bloom filter.",
+        summary: "Creates an empty Bloom filter.",
         complexity: "O(1)",
         script: "> BF.RESERVE f 0.01 1000\nOK\n> BF.RESERVE f 0.01 1000\n(error) ERR item exists\n\
             > BF.RESERVE g 0.01 1000 EXPANSION 4\nOK\n> BF.RESERVE h 0.01 1000 NONSCALING\nOK\n\
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: &[KEY, ITEM],
-        summary: "Adds an item to a Bloom filter, which is made if there is none.",
+        summary: "Adds an item to a Bloom filter, creating it if needed.",
         script: "> BF.ADD f a\n1\n> BF.ADD f a\n0\n> BF.CARD f\n1\n> TYPE f\nMBbloom--\n\
             > OBJECT ENCODING f\nraw\n> LPUSH l a\n1\n> BF.ADD l a\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: &[KEY, ITEMS],
-        summary: "Adds items to a Bloom filter, which is made if there is none.",
+        summary: "Adds items to a Bloom filter, creating it if needed.",
         script: "> BF.MADD f a b a\n1) 1\n2) 1\n3) 0\n> BF.RESERVE g 0.01 1 NONSCALING\nOK\n\
             > BF.MADD g a b c\n1) 1\n2) (error) ERR non scaling filter is full\n",
         ..bloom_command("bf.madd", Arity::AtLeast(3), WRITE, add_several)
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("items", "ITEMS"),
             ITEMS,
         ],
-        summary: "Adds items to a Bloom filter, which is made as the options say if there is none.",
+        summary: "Adds items to a Bloom filter, creating it with the given options if needed.",
         script: "> BF.INSERT f CAPACITY 500 ERROR 0.001 EXPANSION 3 ITEMS a b\n1) 1\n2) 1\n\
             > BF.INFO f CAPACITY\n1) 500\n> BF.INSERT g NOCREATE ITEMS a\n(error) ERR not found\n\
             > BF.INSERT g ERROR 5 ITEMS a\n(error) Bad argument received\n\
@@ -80,14 +80,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEM],
-        summary: "Tells whether an item seems to have been added to a Bloom filter.",
+        summary: "Checks whether an item may be in a Bloom filter.",
         script: "> BF.ADD f a\n1\n> BF.EXISTS f a\n1\n> BF.EXISTS f b\n0\n> BF.EXISTS absent a\n0\n",
         ..bloom_command("bf.exists", Arity::Exactly(3), READ, has_item::<Bloom>)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEMS],
-        summary: "Tells which items seem to have been added to a Bloom filter.",
+        summary: "Checks which items may be in a Bloom filter.",
         script: "> BF.ADD f a\n1\n> BF.MEXISTS f a b\n1) 1\n2) 0\n",
         ..bloom_command("bf.mexists", Arity::AtLeast(3), READ, has_items::<Bloom>)
     },
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: PEEK_KEY,
         args: &[KEY],
         since: "2.4.4",
-        summary: "Tells how many items were added to a Bloom filter.",
+        summary: "Returns the number of items added to a Bloom filter.",
         complexity: "O(1)",
         script: "> BF.CARD f\n0\n> BF.MADD f a b\n1) 1\n2) 1\n> BF.CARD f\n2\n",
         ..bloom_command("bf.card", Arity::Exactly(2), READ, card)
@@ -116,7 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        summary: "Tells facts about a Bloom filter.",
+        summary: "Returns the parameters and statistics of a Bloom filter.",
         complexity: "O(1)",
         script: "> BF.RESERVE f 0.01 100\nOK\n\
             > BF.INFO f\n 1) Capacity\n 2) 100\n 3) Size\n 4) 240\n 5) Number of filters\n 6) 1\n \
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, Arg::integer("iterator")],
-        summary: "Returns a Bloom filter piece by piece, for BF.LOADCHUNK.",
+        summary: "Dumps a Bloom filter in chunks, for BF.LOADCHUNK.",
         complexity: "O(N) with N bytes returned.",
         script: "> BF.RESERVE f 0.1 5 NONSCALING\nOK\n> BF.ADD f a\n1\n> BF.SCANDUMP f 1\n1) 9\n\
             2) \\x00\\x04\\x00\\x08\\x00\\x10\\x00 \n> BF.SCANDUMP f 9\n1) 0\n2) \"\"\n\
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::integer("iterator"), Arg::string("data")],
-        summary: "Takes a piece of a Bloom filter that BF.SCANDUMP gave.",
+        summary: "Loads a Bloom filter chunk produced by BF.SCANDUMP.",
         complexity: "O(N) with N bytes.",
         script: "> BF.LOADCHUNK f 1 x\n(error) ERR received bad data\n\
             > BF.LOADCHUNK f 2 x\n(error) ERR not found\n",
@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells facts about each layer of a Bloom filter.",
+        summary: "Describes each layer of a Bloom filter.",
         complexity: "O(N) with N layers.",
         script: "> BF.RESERVE f 0.01 100\nOK\n> BF.DEBUG f\n1) size:0\n2) bytes:144 bits:1152 \
             hashes:8 hashwidth:64 capacity:100 size:0 ratio:0.005\n",
@@ -155,12 +155,12 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// How a new filter shall be.
+/// Parameters of a new filter.
 #[derive(Clone, Copy)]
 struct Shape {
     error: f64,
     capacity: u64,
-    /// The factor by which it grows; 0 if it does not.
+    /// Expansion factor; 0 for non-scaling.
     growth: u32,
 }
 
@@ -180,7 +180,7 @@ impl Shape {
         filter.ok_or(CmdError::text("ERR could not create filter"))
     }
 
-    /// The options of `BF.INSERT` that say the same.
+    /// Returns the equivalent `BF.INSERT` options.
     fn to_words(self) -> Vec<String> {
         let mut words = ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error.to_string()]
             .map(str::to_owned)
@@ -239,11 +239,11 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What became of an item: whether it is new, or why it was not added.
+/// The result of adding an item: whether it is new, or the error.
 type Added = Result<bool, BloomFull>;
 
-/// Adds the items from `first` on to the filter, or to a new one of this shape. Ends at the first for
-/// which there is no room.
+/// Adds the items from argument `first` on, creating the filter from `new` if needed. Stops when a
+/// non-scaling filter is full.
 fn add_items(
     call: &mut Call<'_>,
     first: usize,
@@ -319,7 +319,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (mut capacity, mut growth) = (defaults.capacity as i64, i64::from(defaults.growth.max(1)));
     let mut index = 2;
     let first = loop {
-        // Redis reads no more of an option than tells it from the others.
+        // Redis matches options only by their distinguishing letters.
         let word = call.argv.get(index).ok_or(ARITY)?;
         let letter = |at: usize| word.get(at).map(u8::to_ascii_lowercase);
         index += 1;
@@ -431,7 +431,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
     let end = end.ok_or(CmdError::text("ERR Second argument must be numeric"))?;
     match call.db.sketch::<Bloom>(&key)? {
         Some(_) => {
-            let filter = call.db.sketch_mut::<Bloom>(&key)?.expect("it is there");
+            let filter = call.db.sketch_mut::<Bloom>(&key)?.expect("the filter exists");
             let end = u64::try_from(end).unwrap_or(0);
             if let Err(error) = filter.load_chunk(end, chunk) {
                 call.db.unchanged();

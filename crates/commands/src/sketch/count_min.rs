@@ -20,12 +20,12 @@ const fn count_command(
     Command { since: "2.0.0", ..sketch_command(name, arity, flags, Group::CountMin, run) }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::integer("width"), Arg::integer("depth")],
-        summary: "Makes an empty count-min sketch of this size.",
+        summary: "Creates a count-min sketch with the given width and depth.",
         script: "> CMS.INITBYDIM c 2000 5\nOK\n> CMS.INITBYDIM c 2000 5\n\
             (error) CMS: key already exists\n> CMS.INITBYDIM d 0 5\n(error) CMS: invalid width\n\
             > CMS.INITBYDIM d 9000000000000 5\n(error) CMS: Insufficient memory to create the key\n",
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::double("error"), Arg::double("probability")],
-        summary: "Makes an empty count-min sketch that errs so much with this probability.",
+        summary: "Creates a count-min sketch for the given error bound and failure probability.",
         script: "> CMS.INITBYPROB c 0.001 0.01\nOK\n\
             > CMS.INFO c\n1) width\n2) 2000\n3) depth\n4) 7\n5) count\n6) 0\n\
             > CMS.INITBYPROB d 2 0.01\n(error) CMS: invalid overestimation value\n",
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::block("items", &[ITEM, Arg::integer("increment")]).multiple()],
-        summary: "Counts items so many times more.",
+        summary: "Increments the counts of items.",
         complexity: "O(N) with N items.",
         script: "> CMS.INITBYDIM c 2000 5\nOK\n> CMS.INCRBY c a 3 b 5\n1) 3\n2) 5\n\
             > CMS.INCRBY c a 4294967295\n1) (error) CMS: INCRBY overflow\n\
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEM.multiple()],
-        summary: "Tells how often items were counted, or a little more.",
+        summary: "Returns the estimated counts of items, which may be too high.",
         complexity: "O(N) with N items.",
         script: "> CMS.INITBYDIM c 2000 5\nOK\n> CMS.INCRBY c a 3\n1) 3\n> CMS.QUERY c a b\n\
             1) 3\n2) 0\n",
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells the size of a count-min sketch, and how much was counted.",
+        summary: "Returns a count-min sketch's dimensions and total count.",
         script: "> CMS.INITBYDIM c 20 5\nOK\n> CMS.INCRBY c a 3\n1) 3\n\
             > CMS.INFO c\n1) width\n2) 20\n3) depth\n4) 5\n5) count\n6) 3\n",
         ..count_command("cms.info", Arity::Exactly(2), Flags::READ, info)

@@ -33,7 +33,7 @@ const INSERT_ARGS: &[Arg] = &[
     ITEMS,
 ];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("maxiterations").token("MAXITERATIONS").optional(),
             Arg::integer("expansion").token("EXPANSION").optional(),
         ],
-        summary: "Makes an empty cuckoo filter.",
+        summary: "Creates an empty cuckoo filter.",
         complexity: "O(1)",
         script: "> CF.RESERVE f 1000\nOK\n> CF.RESERVE f 1000\n(error) ERR item exists\n\
             > CF.RESERVE g 100 BUCKETSIZE 4 MAXITERATIONS 50 EXPANSION 2\nOK\n\
@@ -55,21 +55,21 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: &[KEY, ITEM],
-        summary: "Adds an item to a cuckoo filter, which is made if there is none.",
+        summary: "Adds an item to a cuckoo filter, creating it if needed.",
         script: "> CF.ADD f a\n1\n> CF.ADD f a\n1\n> CF.COUNT f a\n2\n> TYPE f\nMBbloomCF\n",
         ..cuckoo_command("cf.add", Arity::Exactly(3), WRITE, add)
     },
     Command {
         keys: ADD_KEY,
         args: &[KEY, ITEM],
-        summary: "Adds an item to a cuckoo filter unless it seems to be there.",
+        summary: "Adds an item to a cuckoo filter unless it may already be present.",
         script: "> CF.ADDNX f a\n1\n> CF.ADDNX f a\n0\n",
         ..cuckoo_command("cf.addnx", Arity::Exactly(3), WRITE, add_new)
     },
     Command {
         keys: ADD_KEY,
         args: INSERT_ARGS,
-        summary: "Adds items to a cuckoo filter, which is made as the options say if there is none.",
+        summary: "Adds items to a cuckoo filter, creating it with the given options if needed.",
         script: "> CF.INSERT f CAPACITY 100 ITEMS a a\n1) 1\n2) 1\n\
             > CF.INSERT g NOCREATE ITEMS a\n(error) ERR not found\n",
         ..cuckoo_command("cf.insert", Arity::AtLeast(4), WRITE, insert)
@@ -77,35 +77,35 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: ADD_KEY,
         args: INSERT_ARGS,
-        summary: "Adds those items to a cuckoo filter that do not seem to be there.",
+        summary: "Adds items to a cuckoo filter, skipping any that may already be present.",
         script: "> CF.INSERTNX f ITEMS a a b\n1) 1\n2) 0\n3) 1\n",
         ..cuckoo_command("cf.insertnx", Arity::AtLeast(4), WRITE, insert_new)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEM],
-        summary: "Tells whether an item seems to be in a cuckoo filter.",
+        summary: "Checks whether an item may be in a cuckoo filter.",
         script: "> CF.ADD f a\n1\n> CF.EXISTS f a\n1\n> CF.EXISTS f b\n0\n> CF.EXISTS absent a\n0\n",
         ..cuckoo_command("cf.exists", Arity::Exactly(3), READ, has_item::<Cuckoo>)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEMS],
-        summary: "Tells which items seem to be in a cuckoo filter.",
+        summary: "Checks which items may be in a cuckoo filter.",
         script: "> CF.ADD f a\n1\n> CF.MEXISTS f a b\n1) 1\n2) 0\n",
         ..cuckoo_command("cf.mexists", Arity::AtLeast(3), READ, has_items::<Cuckoo>)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEM],
-        summary: "Tells how often an item seems to be in a cuckoo filter.",
+        summary: "Estimates the number of occurrences of an item in a cuckoo filter.",
         script: "> CF.INSERT f ITEMS a a\n1) 1\n2) 1\n> CF.COUNT f a\n2\n> CF.COUNT absent a\n0\n",
         ..cuckoo_command("cf.count", Arity::Exactly(3), READ, count)
     },
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[KEY, ITEM],
-        summary: "Removes an item once from a cuckoo filter.",
+        summary: "Removes one occurrence of an item from a cuckoo filter.",
         script: "> CF.ADD f a\n1\n> CF.DEL f a\n1\n> CF.DEL f a\n0\n> CF.DEL absent a\n\
             (error) Not found\n",
         ..cuckoo_command("cf.del", Arity::Exactly(3), Flags::WRITE.and(Flags::FAST), del)
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY],
-        summary: "Moves the items of a cuckoo filter to its older layers, and frees those that are empty.",
+        summary: "Moves the items of a cuckoo filter to its older layers, and frees empty layers.",
         complexity: "O(N) with N items.",
         script: "> CF.COMPACT f\n(error) Cuckoo filter was not found\n> CF.ADD f a\n1\n\
             > CF.COMPACT f\nOK\n",
@@ -122,7 +122,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells facts about a cuckoo filter.",
+        summary: "Returns the parameters and statistics of a cuckoo filter.",
         complexity: "O(1)",
         script: "> CF.RESERVE f 1024\nOK\n\
             > CF.INFO f\n 1) Size\n 2) 1080\n 3) Number of buckets\n 4) 512\n 5) Number of filters\n \
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, Arg::integer("iterator")],
-        summary: "Returns a cuckoo filter piece by piece, for CF.LOADCHUNK.",
+        summary: "Dumps a cuckoo filter in chunks, for CF.LOADCHUNK.",
         complexity: "O(N) with N bytes returned.",
         script: "> CF.RESERVE f 4\nOK\n> CF.SCANDUMP f 0\n1) 0\n2) (nil)\n> CF.ADD f a\n1\n\
             > CF.SCANDUMP f 1\n1) 5\n2) \\x00\\x00\\xc4\\x00\n> CF.SCANDUMP f 5\n1) 0\n2) (nil)\n\
@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::integer("iterator"), Arg::string("data")],
-        summary: "Takes a piece of a cuckoo filter that CF.SCANDUMP gave.",
+        summary: "Loads a cuckoo filter chunk produced by CF.SCANDUMP.",
         complexity: "O(N) with N bytes.",
         script: "> CF.LOADCHUNK f 1 x\n(error) Invalid header\n\
             > CF.LOADCHUNK f 2 x\n(error) ERR not found\n> CF.ADD f a\n1\n\
@@ -153,7 +153,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells facts about a cuckoo filter in one line.",
+        summary: "Describes a cuckoo filter in one line.",
         complexity: "O(1)",
         script: "> CF.RESERVE f 8\nOK\n> CF.DEBUG f\nbktsize:2 buckets:4 items:0 deletes:0 filters:1 \
             max_iterations:20 expansion:1\n",
@@ -170,7 +170,8 @@ fn capacity_min(call: &Call<'_>, shape: CuckooShape) -> u64 {
     if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(shape.bucket_size) }
 }
 
-/// Puts a new filter at the key. Replicas are told its whole shape, since their settings may differ.
+/// Stores a new filter. All parameters are propagated, since replicas may be configured
+/// differently.
 fn create(call: &mut Call<'_>, filter: Cuckoo, shape: CuckooShape) {
     let key = call.key(1);
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
@@ -248,7 +249,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What became of an item: whether it was added.
+/// Whether an item was added, or the error.
 type Added = Result<bool, CuckooFull>;
 
 /// Adds the items from `first` on to the filter, or to a new one of this shape.
@@ -259,7 +260,7 @@ fn add_items(
     shape: Option<CuckooShape>,
 ) -> Result<Vec<Added>, CmdError> {
     let key = call.key(1);
-    // What the master has taken is taken.
+    // Local limits do not apply to writes that the master has accepted.
     let is_applied = call.db.policy() == ExpiryPolicy::Ignore;
     let layers_max = if is_applied { usize::MAX } else { call.settings.sketches.cuckoo_layers_max };
     let items = call.argv.from(first);
@@ -325,7 +326,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn insert_new(call: &mut Call<'_>) -> Result<(), CmdError> {
     let outcomes = insert_items(call, "cf.insertnx", true)?;
     call.reply.array(outcomes.len());
-    // Numbers in RESP3, too: there are three answers.
+    // Integers even in RESP3, because there are three outcomes.
     for outcome in outcomes {
         call.reply.integer(outcome.map_or(-1, i64::from));
     }
@@ -341,7 +342,7 @@ fn insert_items(
     let (mut shape, mut creates) = (shape_by_settings(call), true);
     let mut index = 2;
     let first = loop {
-        // Redis reads no more of an option than tells it from the others.
+        // Redis matches options only by their first letter.
         let word = call.argv.get(index).ok_or_else(arity)?;
         index += 1;
         match word.first().map(u8::to_ascii_lowercase) {
@@ -416,7 +417,7 @@ fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
     let position = position.ok_or(CmdError::text("Invalid position"))?;
     let filter = call.db.sketch::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;
     let piece = match position {
-        // An empty filter ends before it begins.
+        // An empty filter yields no chunks, not even the header.
         _ if filter.items() == 0 => None,
         0 => Some((filter.header(), 1)),
         _ => filter.chunk(position, CHUNK_BYTES),

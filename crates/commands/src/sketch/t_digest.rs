@@ -1,4 +1,4 @@
-//! `TDIGEST.…`: quantiles of numbers.
+//! `TDIGEST.*`: quantile estimation.
 
 use slotward_keyspace::{Key, Value, ValueRef, WrongType};
 use slotward_sketch::{SketchType, Summary, TDigest};
@@ -28,12 +28,12 @@ const fn digest_command(
 const VALUES: Arg = Arg::double("value").multiple();
 const RANKS: Arg = Arg::integer("rank").multiple();
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, Arg::integer("compression").token("COMPRESSION").optional()],
-        summary: "Makes an empty t-digest.",
+        summary: "Creates an empty t-digest.",
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.CREATE d\n(error) ERR T-Digest: key already exists\n\
             > TDIGEST.CREATE e COMPRESSION 500\nOK\n> TDIGEST.CREATE f COMPRESSION 0\n\
@@ -44,8 +44,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY, VALUES],
-        summary: "Adds numbers to a t-digest.",
-        complexity: "O(N) with N numbers.",
+        summary: "Adds values to a t-digest.",
+        complexity: "O(N) with N values.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2.5 -3\nOK\n\
             > TDIGEST.ADD d x\n(error) ERR T-Digest: error parsing val parameter\n\
             > TDIGEST.ADD absent 1\n(error) ERR T-Digest: key does not exist\n",
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
         args: &[KEY],
-        summary: "Removes all numbers from a t-digest.",
+        summary: "Removes all values from a t-digest.",
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1\nOK\n> TDIGEST.RESET d\nOK\n\
             > TDIGEST.MIN d\nnan\n",
@@ -69,8 +69,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("compression").token("COMPRESSION").optional(),
             Arg::word("override", "OVERRIDE").optional(),
         ],
-        summary: "Adds all that several t-digests have to another, which is made if there is none.",
-        complexity: "O(N) with N centroids in all.",
+        summary: "Merges t-digests into a destination, creating it if needed.",
+        complexity: "O(N) with N centroids in total.",
         script: "> TDIGEST.CREATE {d}1\nOK\n> TDIGEST.ADD {d}1 1 2\nOK\n> TDIGEST.MERGE {d}2 1 {d}1\nOK\n\
             > TDIGEST.MERGE {d}2 1 {d}1\nOK\n> TDIGEST.RANK {d}2 3\n1) 4\n\
             > TDIGEST.MERGE {d}2 1 {d}1 OVERRIDE\nOK\n> TDIGEST.RANK {d}2 3\n1) 2\n\
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY],
-        summary: "Returns the smallest number of a t-digest.",
+        summary: "Returns the smallest value in a t-digest.",
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.MIN d\nnan\n> TDIGEST.ADD d 3 1 2\nOK\n\
             > TDIGEST.MIN d\n1\n",
@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY],
-        summary: "Returns the largest number of a t-digest.",
+        summary: "Returns the largest value in a t-digest.",
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 3 1 2\nOK\n> TDIGEST.MAX d\n3\n",
         ..digest_command("tdigest.max", Arity::Exactly(2), Flags::READ, max)
@@ -98,7 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, Arg::double("quantile").multiple()],
-        summary: "Returns the numbers below which these shares of all numbers are.",
+        summary: "Estimates the values at the given quantiles.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4 5\nOK\n\
             > TDIGEST.QUANTILE d 0 0.5 1\n1) 1\n2) 3\n3) 5\n\
             > TDIGEST.QUANTILE d 2\n(error) ERR T-Digest: quantile should be in [0,1]\n",
@@ -107,7 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, VALUES],
-        summary: "Tells which shares of all numbers are below these, those equal to them counted by half.",
+        summary: "Estimates the fraction of observations below each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4\nOK\n\
             > TDIGEST.CDF d 0 2.5 9\n1) 0\n2) 0.5\n3) 1\n",
         ..digest_command("tdigest.cdf", Arity::AtLeast(3), Flags::READ, cdf)
@@ -115,7 +115,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, VALUES],
-        summary: "Tells how many numbers are smaller than these, those equal to them counted by half.",
+        summary: "Estimates the number of observations below each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.RANK d 1\n1) -2\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.RANK d 0 10 25 40\n1) -1\n2) 0\n3) 2\n4) 3\n",
         ..digest_command("tdigest.rank", Arity::AtLeast(3), Flags::READ, rank)
@@ -123,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, VALUES],
-        summary: "Tells how many numbers are larger than these, those equal to them counted by half.",
+        summary: "Estimates the number of observations above each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.REVRANK d 0 10 25 40\n1) 3\n2) 2\n3) 1\n4) -1\n",
         ..digest_command("tdigest.revrank", Arity::AtLeast(3), Flags::READ, reverse_rank)
@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, RANKS],
-        summary: "Returns the numbers with these ranks, from the smallest on.",
+        summary: "Estimates the values at the given ranks, counted from the smallest.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.BYRANK d 0 1 3\n1) 10\n2) 20\n3) inf\n",
         ..digest_command("tdigest.byrank", Arity::AtLeast(3), Flags::READ, by_rank)
@@ -139,7 +139,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, RANKS],
-        summary: "Returns the numbers with these ranks, from the largest on.",
+        summary: "Estimates the values at the given ranks, counted from the largest.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.BYREVRANK d 0 1 3\n1) 30\n2) 20\n3) -inf\n",
         ..digest_command("tdigest.byrevrank", Arity::AtLeast(3), Flags::READ, by_reverse_rank)
@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, Arg::double("low_cut_quantile"), Arg::double("high_cut_quantile")],
-        summary: "Returns the mean of the numbers between two quantiles.",
+        summary: "Estimates the mean of the values between two quantiles.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4 100\nOK\n\
             > TDIGEST.TRIMMED_MEAN d 0.2 0.8\n3\n> TDIGEST.TRIMMED_MEAN d 0.8 0.2\n\
             (error) ERR T-Digest: low_cut_percentile should be lower than high_cut_percentile\n",
@@ -156,7 +156,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells facts about a t-digest.",
+        summary: "Returns the parameters and statistics of a t-digest.",
         complexity: "O(N) with N centroids.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2\nOK\n> TDIGEST.INFO d\n 1) Compression\n \
             2) 100\n 3) Capacity\n 4) 610\n 5) Merged nodes\n 6) 0\n 7) Unmerged nodes\n 8) 2\n \
@@ -169,7 +169,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const ABSENT: CmdError = CmdError::text("ERR T-Digest: key does not exist");
 const WRONG_KEYWORD: CmdError = CmdError::text("ERR T-Digest: wrong keyword");
 
-/// How exact a digest is whose command does not say it.
+/// Default compression, which determines accuracy.
 const COMPRESSION_DEFAULT: u64 = 100;
 
 fn compression(text: &[u8]) -> Result<u64, CmdError> {
@@ -204,7 +204,8 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The numbers from argument 2 on. The first that is none, or that `refusal` has words for, is told.
+/// Parses the numbers from argument 2 on. Fails at the first that is malformed or that `validate`
+/// rejects.
 fn numbers<T: Copy>(
     call: &Call<'_>,
     parse: impl Fn(&[u8]) -> Option<T>,
@@ -232,7 +233,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.unchanged();
         return Err(CmdError::text("ERR T-Digest: overflow detected"));
     }
-    numbers.into_iter().for_each(|number| digest.add(number).expect("there is room for them"));
+    numbers.into_iter().for_each(|number| digest.add(number).expect("overflow was checked"));
     call.effects.changed(1);
     call.reply.ok();
     Ok(())
@@ -334,7 +335,8 @@ fn cdf(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Replies ranks. Beyond the ends these are -1 and the number of all numbers; -2 if there are none.
+/// Replies with ranks. Out-of-range values get -1 or the observation count; an empty digest gives
+/// -2.
 fn reply_ranks(
     call: &mut Call<'_>,
     is_reverse: bool,
@@ -369,7 +371,7 @@ fn reply_ranks(
 }
 
 fn rank(call: &mut Call<'_>) -> Result<(), CmdError> {
-    // A half counts as less.
+    // Round half down.
     reply_ranks(call, false, |below, _| (below - 0.5).ceil())
 }
 
@@ -452,7 +454,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("Unmerged weight", unmerged_weight),
         ("Observations", digest.weight()),
         ("Total compressions", digest.merges() as i64),
-        // What it takes in Redis, which reserves all of it at once.
+        // Report Redis's memory usage; it preallocates the full capacity.
         ("Memory usage", 8 + capacity * 16),
     ];
     reply_facts(call.reply, &facts);

@@ -1,4 +1,4 @@
-//! `TOPK.…`: the items that were counted most.
+//! `TOPK.*`: tracking of the most frequent items.
 
 use slotward_keyspace::Value;
 use slotward_sketch::TopK;
@@ -17,14 +17,14 @@ const fn top_command(
     flags: Flags,
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
-    let complexity = "O(N*K) with N items, of which K are named.";
+    let complexity = "O(N*K) with N items and a top-k list of size K.";
     Command { since: "2.0.0", complexity, ..sketch_command(name, arity, flags, Group::TopK, run) }
 }
 
 const ITEMS: Arg = ITEM.multiple();
 const COUNT_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: CHANGE_KEY,
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        summary: "Makes an empty top-k sketch.",
+        summary: "Creates an empty top-k sketch.",
         complexity: "O(1)",
         script: "> TOPK.RESERVE t 3\nOK\n> TOPK.RESERVE t 3\n(error) TopK: key already exists\n\
             > TOPK.RESERVE u 3 50 5 0.9\nOK\n\
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: COUNT_KEY,
         args: &[KEY, ITEMS],
-        summary: "Counts items. Returns for each the item that it displaced from the list.",
+        summary: "Adds items and returns the item that each displaced from the top-k list.",
         script: "> TOPK.RESERVE t 1 50 5 0.9\nOK\n> TOPK.ADD t a b\n1) (nil)\n2) a\n\
             > TOPK.ADD absent a\n(error) TopK: key does not exist\n",
         ..top_command("topk.add", Arity::AtLeast(3), WRITE, add)
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: COUNT_KEY,
         args: &[KEY, Arg::block("items", &[ITEM, Arg::integer("increment")]).multiple()],
-        summary: "Counts items so many times more. Returns for each the item that it displaced.",
+        summary: "Increments the counts of items and returns the item that each displaced.",
         script: "> TOPK.RESERVE t 1 50 5 0.9\nOK\n> TOPK.INCRBY t a 5 b 3\n1) (nil)\n2) (nil)\n\
             > TOPK.INCRBY t a 1 b 100001 c 1\n1) (nil)\n2) (error) TopK: increment must be an integer greater or equal to 0 \
             and smaller or equal to 100,000\n",
@@ -66,14 +66,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEMS],
-        summary: "Tells which items are among those that were counted most.",
+        summary: "Checks which items are in the top-k list.",
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.ADD t a\n1) (nil)\n> TOPK.QUERY t a b\n1) 1\n2) 0\n",
         ..top_command("topk.query", Arity::AtLeast(3), Flags::READ, query)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEMS],
-        summary: "Tells about how often items were counted.",
+        summary: "Returns the estimated counts of items.",
         deprecated: Some(Deprecated { since: "2.4", replaced_by: "TOPK.LIST with WITHCOUNT" }),
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.INCRBY t a 7\n1) (nil)\n> TOPK.COUNT t a b\n1) 7\n2) 0\n",
         ..top_command("topk.count", Arity::AtLeast(3), Flags::READ, count)
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, Arg::word("withcount", "WITHCOUNT").optional()],
-        summary: "Returns the items that were counted most, the most frequent first.",
+        summary: "Returns the top-k items, most frequent first.",
         complexity: "O(K*log(K)) with K items.",
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.INCRBY t a 3 b 5\n1) (nil)\n2) (nil)\n\
             > TOPK.LIST t\n1) b\n2) a\n> TOPK.LIST t WITHCOUNT\n1) b\n2) 5\n3) a\n4) 3\n\
@@ -91,7 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells the size of a top-k sketch.",
+        summary: "Returns the parameters of a top-k sketch.",
         complexity: "O(1)",
         script: "> TOPK.RESERVE t 2\nOK\n\
             > TOPK.INFO t\n1) k\n2) 2\n3) width\n4) 8\n5) depth\n6) 7\n7) decay\n8) 0.9\n",
@@ -123,7 +123,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     } else {
         (8, 7, 0.9)
     };
-    // Redis's module has no words for a sketch that is too large.
+    // RedisBloom has no specific error for an oversized sketch.
     let sketch = TopK::new(k, width, depth, decay);
     let sketch = sketch.ok_or(CmdError::text("TopK: invalid k"))?;
     call.db.insert(&key, Value::Sketch(Box::new(sketch.into())), None);
@@ -132,7 +132,8 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Counts items, and replies for each which one it displaced. An error ends the reply.
+/// Adds items and replies with the item that each displaced. `error` is appended as the last
+/// element.
 fn count_items<'a>(
     call: &mut Call<'_>,
     items: impl ExactSizeIterator<Item = (&'a [u8], u32)>,
@@ -191,7 +192,7 @@ fn list(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::WrongArgCount("topk.list"));
     }
     let option = call.argv.get(2);
-    // Redis takes any beginning of the word.
+    // Redis accepts any prefix of the keyword.
     let is_option = |word: &[u8]| {
         b"WITHCOUNT".get(..word.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(word))
     };

@@ -9,10 +9,10 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
-/// At most so many blocks' worth of entries goes in an approximate trim without `LIMIT`.
+/// Default `LIMIT` of an approximate trim, in blocks.
 const LIMIT_BLOCKS: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
-/// That limit where blocks have none.
+/// Default `LIMIT` in entries if blocks have no entry limit.
 const LIMIT_UNBOUNDED: u64 = 10_000;
 
 const NAMED_ID: CmdError =
@@ -25,16 +25,16 @@ const BOTH_WAYS: CmdError = CmdError::text(
 #[derive(Default)]
 struct Options<'a> {
     trim: Option<Trim>,
-    /// Where `MAXLEN` or `MINID` and its threshold stand among the arguments.
+    /// Argument indexes of `MAXLEN` or `MINID` and of its threshold.
     strategy_index: usize,
     threshold_index: usize,
     references: Option<References>,
     no_make: bool,
-    /// The index of the first argument that is no option.
+    /// Index of the first non-option argument.
     end: usize,
-    /// The id there, which is looked at before what the options come to.
+    /// The ID at `end`. It is parsed before the options are validated.
     id: Option<NewId>,
-    /// Under which name a producer adds.
+    /// The `IDMP` or `IDMPAUTO` option.
     named: Option<Named<'a>>,
 }
 
@@ -118,7 +118,7 @@ impl<'a> Options<'a> {
                 )),
             };
         };
-        // What a master has sent is exact, whatever limit there was.
+        // A replicated trim is exact, so no limit applies.
         if call.db.policy() == ExpiryPolicy::Ignore {
             return Ok(());
         }
@@ -154,7 +154,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// What is propagated: the command with the id that was given, and with the exact trim.
+    /// Propagates the command with the assigned ID and the exact trim.
     fn propagate(&self, call: &mut Call<'_>, id: Option<StreamId>, exact: Option<TrimTo>) {
         if id.is_none() && exact.is_none() {
             return;
@@ -181,7 +181,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The word at `index`, if it says what becomes of references.
+/// Parses `KEEPREF`, `DELREF` or `ACKED` at `index`.
 pub(super) fn references(call: &Call<'_>, index: usize) -> Option<References> {
     [("KEEPREF", References::Keep), ("DELREF", References::Remove), ("ACKED", References::Respect)]
         .into_iter()
@@ -261,7 +261,7 @@ fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError
     if id > last { Ok(id) } else { Err(NOT_ABOVE) }
 }
 
-/// How far an exact trim goes that leaves what is there.
+/// Returns the exact trim that yields the log's current contents.
 fn left_after(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimTo {
     match trim.to {
         TrimTo::Id(_) if log.is_empty() => TrimTo::Id(StreamId::MAX),

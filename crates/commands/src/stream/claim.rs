@@ -14,7 +14,7 @@ use crate::effects::{Effects, EventClass};
 use crate::error::CmdError;
 use crate::number::parse_integer;
 
-/// What a call did to a group, in the commands that repeat it elsewhere.
+/// A call's changes to a consumer group, as commands to propagate.
 pub(super) struct Deliveries<'a> {
     key: &'a [u8],
     group: &'a [u8],
@@ -30,7 +30,8 @@ impl<'a> Deliveries<'a> {
         self.commands.push(words.iter().map(|word| word.to_vec()).collect());
     }
 
-    /// The entry is pending in this way; where it does not exist, it is not pending any more.
+    /// Records a pending entry's state. If the entry does not exist on replay, it is removed from
+    /// the PEL.
     pub(super) fn claimed(
         &mut self,
         consumer: &[u8],
@@ -59,13 +60,13 @@ impl<'a> Deliveries<'a> {
         ]);
     }
 
-    /// The entry is not pending any more.
+    /// Records an entry's removal from the PEL.
     pub(super) fn acknowledged(&mut self, id: StreamId) {
         let id = id_text(id);
         self.push(&[b"XACK", self.key, self.group, id.as_bytes()]);
     }
 
-    /// The group came so far.
+    /// Records the group's read position.
     pub(super) fn moved(&mut self, group: &StreamGroup) {
         let id = id_text(group.last_id);
         let read = group.entries_read.map_or("-1".to_owned(), |read| read.to_string());
@@ -80,12 +81,12 @@ impl<'a> Deliveries<'a> {
         ]);
     }
 
-    /// The consumer is new.
+    /// Records the creation of a consumer.
     pub(super) fn created(&mut self, consumer: &[u8]) {
         self.push(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, consumer]);
     }
 
-    /// Propagates all of it.
+    /// Propagates the recorded commands.
     pub(super) fn propagate(self, effects: &mut Effects) {
         effects.propagate_nothing();
         for command in &self.commands {
@@ -95,7 +96,7 @@ impl<'a> Deliveries<'a> {
     }
 }
 
-/// The consumer asks for entries: it is made if it is new. True if it was.
+/// Updates the consumer's seen time, creating it if needed. Returns whether it was created.
 pub(super) fn consumer_asks(group: &mut StreamGroup, name: &[u8], now: UnixMillis) -> bool {
     let is_new = group.add_consumer(name, now);
     if let Some(consumer) = group.consumer_mut(name) {
@@ -162,7 +163,7 @@ impl Claim {
             }
             index += 1;
         }
-        // A time that cannot be is taken for now. What a master says is taken as it is.
+        // Negative or future times default to now, except in replicated commands.
         let is_exact = call.db.policy() == ExpiryPolicy::Ignore;
         if let Some(time) = time.filter(|time| is_exact || (0..=now.0).contains(time)) {
             claim.delivered_at = UnixMillis(time);
@@ -171,7 +172,7 @@ impl Claim {
     }
 }
 
-/// A claim under way: whom it is for, and what has come of it.
+/// The state of a claim in progress.
 struct Claimer<'c, 'd> {
     consumer: &'c [u8],
     now: UnixMillis,
@@ -182,7 +183,7 @@ struct Claimer<'c, 'd> {
 }
 
 impl Claimer<'_, '_> {
-    /// Gives the consumer an entry, which exists.
+    /// Assigns an existing entry to the consumer.
     fn take(
         &mut self,
         log: &StreamLog,
@@ -205,7 +206,7 @@ impl Claimer<'_, '_> {
     }
 }
 
-/// The least idle time at `index`.
+/// Parses the `min-idle-time` argument.
 fn idle_min(call: &Call<'_>, text: &'static str) -> Result<i64, CmdError> {
     Ok(parse_integer(call.arg(4)).ok_or(CmdError::text(text))?.max(0))
 }
@@ -295,10 +296,10 @@ fn claim_one(
     claimer.take(log, group, id, claim.delivered_at, deliveries);
 }
 
-/// Looks at so many pending entries for each that is asked for.
+/// Number of pending entries scanned per requested entry.
 const ATTEMPTS: usize = 10;
 const COUNT_DEFAULT: usize = 100;
-/// As Redis has it: what a list of ids would take has to fit a machine word.
+/// As in Redis, the byte size of the ID list must fit a machine word.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -343,7 +344,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         (is_new, next, deleted)
     });
     let count = claimer.count;
-    let (is_new, next, deleted) = outcome.expect("the group is there");
+    let (is_new, next, deleted) = outcome.expect("the group exists");
     call.reply.set_len(head, count);
     insert_id(call.reply, cursor, next);
     call.reply.array(deleted.len());
@@ -352,7 +353,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Puts an id where an earlier part of the reply ended.
+/// Inserts an ID into the reply at byte offset `at`.
 fn insert_id(reply: &mut Reply, at: usize, id: StreamId) {
     let behind = reply.as_bytes()[at..].to_vec();
     reply.truncate(at);
@@ -360,7 +361,7 @@ fn insert_id(reply: &mut Reply, at: usize, id: StreamId) {
     reply.raw(&behind);
 }
 
-/// Claims what is idle from `start` on. Gives where to go on, and which entries are no more.
+/// Claims idle entries starting at `start`. Returns the next cursor and the IDs of deleted entries.
 fn claim_idle(
     claimer: &mut Claimer<'_, '_>,
     log: &StreamLog,

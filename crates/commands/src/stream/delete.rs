@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
-/// What `XDELEX` and `XACKDEL` say of an id.
+/// Per-ID result codes of `XDELEX` and `XACKDEL`.
 const ABSENT: i64 = -1;
 const GONE: i64 = 1;
 const REFERENCED: i64 = 2;
@@ -43,7 +43,7 @@ pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let acknowledged = stream
         .with_group(group, |_, group| ids.iter().filter(|id| group.acknowledge(**id)).count());
-    // As in Redis, what is pending is nothing that watchers of the key look at.
+    // As in Redis, PEL changes do not trigger `WATCH`.
     call.db.unchanged();
     let acknowledged = acknowledged.unwrap_or(0);
     call.effects.changed(acknowledged as u64);
@@ -140,7 +140,7 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
             continue;
         }
         acknowledged += 1;
-        // It was acknowledged: that the entry had gone before makes no difference.
+        // An acknowledged entry counts as deleted even if it was deleted earlier.
         outcomes.push(remove(stream, id, references).max(GONE));
     }
     let removed = before - stream.log().len();

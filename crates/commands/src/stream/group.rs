@@ -39,7 +39,7 @@ fn parse_options(call: &Call<'_>, creates: bool) -> Result<(bool, Option<u64>), 
     Ok((makes, entries_read))
 }
 
-/// The stream at the key, which has the group if `needs_group`.
+/// Returns the stream at `key`. If `needs_group`, the group must exist.
 fn stream<'c>(
     call: &'c mut Call<'_>,
     key: &Key<'_>,
@@ -50,7 +50,7 @@ fn stream<'c>(
     if needs_group && stream.group(group).is_none() {
         return Err(no_group_at(key.bytes, group));
     }
-    Ok(call.db.stream_mut(key)?.expect("the key is there"))
+    Ok(call.db.stream_mut(key)?.expect("the key exists"))
 }
 
 pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -77,19 +77,19 @@ pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// No more entries were read than there ever were, says who sets it. What a master tells its replica
-/// may be more: reads count on from wherever a group was said to stand.
+/// Clamps a client's `ENTRIESREAD` to the number of entries added. Replicated values may be larger,
+/// because reads increment the counter from wherever it was set.
 fn within(entries_read: Option<u64>, stream: &Stream, is_told: bool) -> Option<u64> {
     let most = if is_told { u64::MAX } else { stream.log().entries_added() };
     entries_read.map(|read| read.min(most))
 }
 
-/// Replicas get the number that holds, where that is not the one that was given.
+/// Propagates the effective `ENTRIESREAD` if it differs from the given one.
 fn tell(call: &mut Call<'_>, given: Option<u64>, holds: Option<u64>) {
     if given == holds {
         return;
     }
-    let number = holds.expect("none was given, so none was changed").to_string();
+    let number = holds.expect("only an explicit value can be clamped").to_string();
     let argv = call.argv;
     // `XGROUP CREATE key group id`, then options.
     let is_number = |at: usize| at > 5 && argv[at - 1].eq_ignore_ascii_case(b"ENTRIESREAD");

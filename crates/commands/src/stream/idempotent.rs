@@ -1,6 +1,7 @@
-//! Entries that a producer may say twice: `XADD IDMP|IDMPAUTO`, `XCFGSET`, `XIDMPRECORD`.
+//! Idempotent producers: `XADD IDMP|IDMPAUTO`, `XCFGSET`, `XIDMPRECORD`.
 //!
-//! Replicas get an entry, and then its name (`XIDMPRECORD`): what was said twice they never hear of.
+//! Replicas receive each entry followed by its idempotent ID (`XIDMPRECORD`). Duplicates are not
+//! propagated.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -18,19 +19,19 @@ use crate::error::CmdError;
 #[derive(Debug, Clone)]
 pub(super) struct Named<'a> {
     producer: &'a [u8],
-    /// Given, or worked out of the fields.
+    /// The explicit idempotent ID; `None` derives it from the fields.
     name: Option<&'a [u8]>,
-    /// Where it stands among the arguments.
+    /// The option's argument indexes.
     pub(super) place: Range<usize>,
 }
 
 const EMPTY: CmdError = CmdError::text("ERR producer ID and idempotent ID must not be empty");
 
 impl<'a> Named<'a> {
-    /// The one at `index`, if there is one.
+    /// Parses the option at `index`, if present.
     ///
     /// # Errors
-    /// When a name is empty.
+    /// If the producer ID or idempotent ID is empty.
     pub(super) fn parse(call: &Call<'a>, index: usize) -> Result<Option<Named<'a>>, CmdError> {
         let (producer, given) = (call.argv.get(index + 1), call.argv.get(index + 2));
         let named = match (producer, given) {
@@ -46,21 +47,21 @@ impl<'a> Named<'a> {
         if is_empty { Err(EMPTY) } else { Ok(Some(named)) }
     }
 
-    /// The name of an entry with these fields.
+    /// Returns the idempotent ID of an entry with these fields.
     pub(super) fn name(&self, fields: &[&[u8]]) -> Cow<'a, [u8]> {
         if let Some(name) = self.name {
             return Cow::Borrowed(name);
         }
         let mut hash = Xxh3::new();
         for field in fields {
-            // Where one ends and the next begins makes a difference.
+            // Length prefixes keep field boundaries significant.
             hash.update(&(field.len() as u64).to_le_bytes());
             hash.update(field);
         }
         Cow::Owned(hash.digest128().to_be_bytes().to_vec())
     }
 
-    /// The entry that was added under this name before; it is replied instead of a new one.
+    /// If this idempotent ID is known, replies with the original entry's ID and returns true.
     pub(super) fn reply_known(&self, call: &mut Call<'_>, name: &[u8]) -> Result<bool, CmdError> {
         let (key, now) = (call.key(1), call.now());
         let known = |stream: &Stream| stream.idempotency()?.find(self.producer, name, now);
@@ -73,7 +74,7 @@ impl<'a> Named<'a> {
         Ok(true)
     }
 
-    /// The entry was added: what keeps its name, and tells replicas to, as long as there is one.
+    /// Records a new entry's idempotent ID, and propagates it unless the entry was already trimmed.
     pub(super) fn record(
         &self,
         call: &mut Call<'_>,
@@ -91,13 +92,13 @@ impl<'a> Named<'a> {
         Ok(())
     }
 
-    /// The arguments of an `XADD` without this.
+    /// Whether the argument at `index` belongs to this option.
     pub(super) fn is_part(&self, index: usize) -> bool {
         self.place.contains(&index)
     }
 }
 
-/// A number of a setting's range.
+/// Parses an integer in `1..=max`.
 fn within(
     call: &Call<'_>,
     index: usize,
@@ -149,7 +150,7 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::text("ERR The stream ID refers to an entry that does not exist"));
     }
     let known = stream.idempotency().and_then(|known| known.find(producer, name, now));
-    // A master has forgotten the name by its own clock; what it says holds.
+    // The master may have expired the ID by its own clock, so replicated records always win.
     let is_told = call.db.policy() == ExpiryPolicy::Ignore;
     match known {
         Some(other) if other == id => {}

@@ -1,4 +1,4 @@
-//! Ids as clients write them.
+//! Stream ID parsing.
 
 use slotward_keyspace::StreamId;
 
@@ -6,13 +6,13 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_integer;
 
-/// Longer texts are no ids to Redis.
+/// Maximum length of an ID, as in Redis.
 const TEXT_BYTES_MAX: usize = 127;
 
 pub(super) const INVALID: CmdError =
     CmdError::text("ERR Invalid stream ID specified as stream command argument");
 
-/// An unsigned number as Redis reads one in an id: the canonical form, or what C's `strtoull` takes.
+/// Parses an ID component as Redis does: in canonical form, or as accepted by C's `strtoull`.
 fn parse_number(text: &[u8]) -> Option<u64> {
     if let Some(number) = parse_integer(text) {
         return u64::try_from(number).ok();
@@ -30,7 +30,7 @@ fn parse_number(text: &[u8]) -> Option<u64> {
     Some(if negative { number.wrapping_neg() } else { number })
 }
 
-/// The id that `XADD` is given.
+/// The ID argument of `XADD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewId {
     /// `*`
@@ -49,12 +49,12 @@ pub(super) fn parse(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdError>
     }
 }
 
-/// An id of which the second part may be left to the server.
+/// Parses an ID whose sequence number may be `*`.
 pub(super) fn parse_new(text: &[u8], missing_seq: u64) -> Result<NewId, CmdError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(INVALID);
     }
-    // As for a C string, what follows a zero byte does not count.
+    // As in a C string, everything after a NUL is ignored.
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     let (ms, seq) = match text.iter().position(|byte| *byte == b'-') {
         Some(at) => (&text[..at], Some(&text[at + 1..])),
@@ -68,7 +68,7 @@ pub(super) fn parse_new(text: &[u8], missing_seq: u64) -> Result<NewId, CmdError
     })
 }
 
-/// An id, or `-` and `+` for the first and the last one.
+/// Parses an ID, or `-` and `+` for the minimum and maximum.
 pub(super) fn parse_open(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdError> {
     match text {
         b"-" => Ok(StreamId::MIN),
@@ -77,7 +77,7 @@ pub(super) fn parse_open(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdE
     }
 }
 
-/// The beginning of an interval; with `(` the id itself is left out.
+/// Parses the start of a range; `(` makes it exclusive.
 pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, CmdError> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
@@ -87,7 +87,7 @@ pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, CmdError> {
     }
 }
 
-/// The end of an interval; with `(` the id itself is left out.
+/// Parses the end of a range; `(` makes it exclusive.
 pub(super) fn parse_end(text: &[u8]) -> Result<StreamId, CmdError> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => parse(id, u64::MAX)?

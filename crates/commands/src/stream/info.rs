@@ -9,7 +9,7 @@ use super::range::{reply_entries, reply_entry, reply_id};
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// How many entries `FULL` shows of everything that may be long.
+/// Default length limit of each list in a `FULL` reply.
 const FULL_COUNT: usize = 10;
 
 fn subcommand_syntax(call: &Call<'_>) -> CmdError {
@@ -78,7 +78,7 @@ fn id(reply: &mut Reply, name: &str, id: StreamId) {
 fn reply_counters(reply: &mut Reply, stream: &Stream) {
     let log = stream.log();
     number(reply, "length", log.told_len() as i64);
-    // Our blocks are Redis's nodes; the tree above them is another, so its size is only alike.
+    // Blocks correspond to Redis's nodes. The index above them differs, so its size is approximate.
     number(reply, "radix-tree-keys", log.block_count() as i64);
     number(reply, "radix-tree-nodes", log.block_count() as i64 + 1);
     id(reply, "last-generated-id", log.last_id());
@@ -95,7 +95,8 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
     }
 }
 
-/// What `FULL` shows: entries, groups, consumers, what is pending. A count of 0 is all.
+/// Writes the `FULL` details: entries, groups, consumers and pending entries. A count of 0 means no
+/// limit.
 fn reply_full(reply: &mut Reply, stream: &Stream, count: usize) {
     reply.bulk(b"entries");
     reply_entries(reply, stream.log().range(StreamId::MIN, StreamId::MAX), count);
@@ -141,7 +142,7 @@ fn reply_consumer(reply: &mut Reply, group: &StreamGroup, consumer: &StreamConsu
     }
 }
 
-/// How far a group has come, and how far it has to go.
+/// Writes a group's read position and lag.
 fn reply_progress(reply: &mut Reply, stream: &Stream, group: &StreamGroup) {
     id(reply, "last-delivered-id", group.last_id);
     number_or_null(reply, "entries-read", group.entries_read.map(|read| read as i64));

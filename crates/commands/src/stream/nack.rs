@@ -1,4 +1,4 @@
-//! `XNACK`: entries given back to their group.
+//! `XNACK`: releases pending entries back to their group.
 
 use std::ops::Range;
 
@@ -8,21 +8,21 @@ use super::no_such_group;
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// What becomes of the number of deliveries.
+/// The effect on the delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// This one did not count.
+    /// Decrement it.
     Silent,
-    /// It counts.
+    /// Leave it unchanged.
     Fail,
-    /// No other may be tried.
+    /// Set it to the maximum, to prevent retries.
     Fatal,
 }
 
-/// The most deliveries that a client can be told of: no limit of retries is above it.
+/// The largest delivery count that fits a reply, so that it reaches any retry limit.
 const FATAL: u64 = i64::MAX as u64;
 
-/// `SILENT|FAIL|FATAL IDS numids id… [RETRYCOUNT count] [FORCE]`, taken apart.
+/// Parsed `SILENT|FAIL|FATAL IDS numids id… [RETRYCOUNT count] [FORCE]`.
 struct Options {
     mode: Mode,
     ids: Range<usize>,
@@ -60,7 +60,7 @@ impl Options {
         Ok(options)
     }
 
-    /// How often an entry counts as delivered, that was delivered so often.
+    /// Returns the new delivery count.
     fn deliveries(&self, before: u64) -> u64 {
         self.deliveries.unwrap_or(match self.mode {
             Mode::Silent => before.saturating_sub(1),
@@ -86,7 +86,7 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
                 None if options.force && log.contains(id) => 0,
                 None => continue,
             };
-            // Idle since ever: it is due whatever is asked for.
+            // A delivery time of 0 makes the entry claimable at any `min-idle-time`.
             group.release(id, UnixMillis(0), options.deliveries(before));
             released += 1;
         }

@@ -10,7 +10,7 @@ use super::range::reply_id;
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// Which pending entries are asked for.
+/// The filter of the extended `XPENDING` form.
 struct Wanted<'a> {
     start: StreamId,
     end: StreamId,
@@ -20,7 +20,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// `[IDLE ms] start end count [consumer]`; `None` without any of it.
+    /// Parses `[IDLE ms] start end count [consumer]`. Returns `None` for the summary form.
     fn parse(call: &Call<'a>) -> Result<Option<Wanted<'a>>, CmdError> {
         let argc = call.argv.len();
         match argc {
@@ -80,7 +80,7 @@ fn reply_summary(reply: &mut Reply, group: &StreamGroup) {
 
 fn reply_details(reply: &mut Reply, group: &StreamGroup, wanted: &Wanted<'_>, now: UnixMillis) {
     let (head, mut count) = (reply.deferred_array(), 0);
-    // Replies one, and says whether more are wanted.
+    // Writes one entry and returns whether to continue.
     let mut visit = |id: StreamId| {
         if id > wanted.end || count == wanted.count {
             return false;
@@ -92,7 +92,7 @@ fn reply_details(reply: &mut Reply, group: &StreamGroup, wanted: &Wanted<'_>, no
             reply.array(4);
             reply_id(reply, id);
             reply.bulk(owner.map_or(b"", |consumer| consumer.name()));
-            // Nobody has it, so nobody leaves it idle.
+            // An unowned entry has no idle time.
             reply.integer(if owner.is_some() { idle_ms.max(0) } else { -1 });
             reply.integer(pending.deliveries as i64);
             count += 1;

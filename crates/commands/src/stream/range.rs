@@ -7,24 +7,24 @@ use super::ids::{parse_end, parse_start};
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// Replies an id.
+/// Writes an ID.
 pub(super) fn reply_id(reply: &mut Reply, id: StreamId) {
     reply.bulk(id_text(id).as_bytes());
 }
 
-/// An id as it is written.
+/// Formats an ID as `ms-seq`.
 pub(super) fn id_text(id: StreamId) -> String {
     let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
     [ms.format(id.ms), "-", seq.format(id.seq)].concat()
 }
 
-/// Replies an entry: its id, and its fields with their values.
+/// Writes an entry's ID and field-value pairs.
 pub(super) fn reply_entry(reply: &mut Reply, entry: &StreamEntry<'_>) {
     reply.array(2);
     reply_fields(reply, entry);
 }
 
-/// Replies an entry's id and its fields, without a frame around them.
+/// Writes an entry's ID and fields without the enclosing array header.
 pub(super) fn reply_fields(reply: &mut Reply, entry: &StreamEntry<'_>) {
     reply_id(reply, entry.id);
     reply.array(entry.pairs() * 2);
@@ -34,7 +34,7 @@ pub(super) fn reply_fields(reply: &mut Reply, entry: &StreamEntry<'_>) {
     }
 }
 
-/// Replies at most `max` entries as an array (0 = all of them).
+/// Writes at most `max` entries as an array (0 = no limit).
 pub(super) fn reply_entries<'a>(
     reply: &mut Reply,
     entries: impl Iterator<Item = StreamEntry<'a>>,
@@ -81,7 +81,7 @@ fn range(call: &mut Call<'_>, start: usize, end: usize, back: bool) -> Result<()
     };
     let log = stream.log();
     match count {
-        // Redis's own: no entries are asked for, and it says so with a null.
+        // Redis replies to `COUNT 0` with a null array.
         Some(0) => call.reply.null_array(),
         _ if start > end => call.reply.array(0),
         count => {

@@ -12,7 +12,7 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
-/// Who reads for a group.
+/// The group and consumer of `XREADGROUP`.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     group: &'a [u8],
@@ -21,25 +21,25 @@ struct Reader<'a> {
 
 /// The options of both commands.
 struct Options<'a> {
-    /// Entries of a stream at most; 0 = all.
+    /// Maximum entries per stream; 0 = no limit.
     count: usize,
-    /// Entries of all streams at most.
+    /// Maximum entries across all streams.
     count_max: usize,
-    /// Bytes of the reply at most, unless its first entry alone is larger.
+    /// Maximum reply size in bytes. The first entry is always returned.
     bytes_max: usize,
-    /// How long an entry has to be idle to be claimed, in milliseconds, if any shall be.
+    /// The minimum idle time of `CLAIM`, in milliseconds.
     claim_idle_ms: Option<i64>,
     reader: Option<Reader<'a>>,
     no_ack: bool,
-    /// Until when to wait for entries, if that is wanted; `Some(None)` is for ever.
+    /// The `BLOCK` deadline; `Some(None)` blocks forever.
     block: Option<Option<UnixMillis>>,
-    /// The index of the first key, and how many there are.
+    /// Index of the first key, and the number of keys.
     keys_at: usize,
     keys: usize,
 }
 
 impl<'a> Options<'a> {
-    /// Entries of a stream at most.
+    /// Maximum entries per stream.
     fn per_stream(&self) -> usize {
         if self.count == 0 { usize::MAX } else { self.count }
     }
@@ -128,11 +128,11 @@ fn claim_idle(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
     Ok(idle)
 }
 
-/// What of the reply of a call is left to its entries.
+/// The remaining entry and byte budget of a reply.
 struct Budget {
-    /// Entries that may still follow.
+    /// Remaining number of entries.
     count: usize,
-    /// Where the reply has to end.
+    /// Maximum length of the reply buffer.
     end: usize,
     begun: bool,
 }
@@ -143,12 +143,12 @@ impl Budget {
         Budget { count: options.count_max, end, begun: false }
     }
 
-    /// Whether any entry may still follow.
+    /// Whether the budget is exhausted.
     fn is_spent(&self, reply: &Reply) -> bool {
         self.count == 0 || self.begun && reply.len() >= self.end
     }
 
-    /// Writes an entry, unless that would be too much. Whether it did.
+    /// Writes an entry if it fits the budget, and returns whether it did.
     fn write(&mut self, reply: &mut Reply, write: impl FnOnce(&mut Reply)) -> bool {
         if self.is_spent(reply) {
             return false;
@@ -157,7 +157,7 @@ impl Budget {
         write(reply);
         if self.begun && reply.len() > self.end {
             reply.truncate(start);
-            // What comes later has no place either, although it may be smaller.
+            // Stop here, even if a later entry would fit.
             self.count = 0;
             return false;
         }
@@ -192,10 +192,10 @@ fn meaningless(id: &str) -> CmdError {
     CmdError::Other(text.into())
 }
 
-/// From where on a stream is read: entries after this id. `MAX` is what the group has not got.
+/// Represents `>`: entries not yet delivered to the group.
 const NEW: StreamId = StreamId::MAX;
 
-/// The keys that may be read now, with the ids after which they are.
+/// Returns the keys whose slots are locked, each with the ID to read after.
 fn parse_ids<'a>(
     call: &mut Call<'a>,
     options: &Options<'_>,
@@ -232,7 +232,7 @@ fn parse_ids<'a>(
     Ok(after)
 }
 
-/// The id after which only the last entry comes.
+/// Returns the ID just before the last entry.
 fn before_last(log: &StreamLog) -> StreamId {
     match log.range_back(StreamId::MIN, StreamId::MAX).next() {
         Some(last) => last.id.previous().unwrap_or(StreamId::MIN),
@@ -281,11 +281,11 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Nothing was found: the client waits for it, if it wants to.
+/// Blocks the client if `BLOCK` was given.
 fn wait(call: &mut Call<'_>, options: &Options<'_>, wanted: Wanted, after: &[(Key<'_>, StreamId)]) {
     let Some(until) = options.block else { return };
     let keys = options.keys_at..options.keys_at + options.keys;
-    // `$` is the end that the stream has now, not the one that it has when the command is repeated.
+    // Resolve `$` now, so that a retry does not skip entries added in the meantime.
     let ids_at = keys.end;
     let is_moment = |index: usize| index >= ids_at && matches!(call.arg(index), b"$" | b"+");
     let again = (ids_at..call.argv.len()).any(is_moment).then(|| {
@@ -332,13 +332,13 @@ pub(super) fn xreadgroup(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     end_streams(call.reply, head, served);
     if served == 0 {
-        // Also that the group goes, with or without its key, is something to be told.
+        // Also wake up if the group or its key is deleted.
         wait(call, &options, Wanted::ANYTHING, &after);
     }
     Ok(())
 }
 
-/// Reads one stream for a group. False if there was nothing, and nothing is in the reply.
+/// Reads one stream for a group. Returns false if nothing was written to the reply.
 fn read_one(
     call: &mut Call<'_>,
     options: &Options<'_>,
@@ -372,7 +372,7 @@ fn read_one(
         } else {
             delivery.deliver_again(reply, log, group, after, count);
         }
-        // A consumer that has nothing pending is told so; that nothing is new is told by silence.
+        // A history read reports an empty list; a stream without new entries is omitted.
         let has_some = after != NEW || *count > 0;
         if has_some {
             reply.set_len(head, *count);
@@ -381,9 +381,9 @@ fn read_one(
         }
         (is_new, has_some)
     });
-    // As in Redis, what is pending is nothing that watchers of the key look at.
+    // As in Redis, PEL changes do not trigger `WATCH`.
     call.db.unchanged();
-    let (is_new, has_some) = outcome.expect("the group is there");
+    let (is_new, has_some) = outcome.expect("the group exists");
     if is_new {
         call.notify(EventClass::STREAM, "xgroup-createconsumer", key.bytes);
     }
@@ -391,7 +391,7 @@ fn read_one(
     Ok(has_some)
 }
 
-/// What is delivered to a consumer.
+/// The state of a delivery to a consumer.
 struct Delivery<'a, 'b> {
     reader: Reader<'a>,
     now: UnixMillis,
@@ -403,8 +403,8 @@ struct Delivery<'a, 'b> {
 }
 
 impl Delivery<'_, '_> {
-    /// What others have got and left for long, or given back; with how long that is, and how often
-    /// it was delivered before. What was removed since is not pending any more.
+    /// Claims idle or released entries and writes each with its idle time and previous delivery
+    /// count. Deleted entries are removed from the PEL.
     fn claim(
         &mut self,
         reply: &mut Reply,
@@ -421,12 +421,12 @@ impl Delivery<'_, '_> {
             if log.contains(id) { due.push(id) } else { gone.push(id) }
         }
         for id in gone {
-            assert!(group.acknowledge(id), "what is due is pending");
+            assert!(group.acknowledge(id), "claimable entries are pending");
             self.sent.acknowledged(id);
         }
         for id in due {
-            let entry = log.get(id).expect("it was just there");
-            let pending = *group.pending(id).expect("what is due is pending");
+            let entry = log.get(id).expect("the entry exists");
+            let pending = *group.pending(id).expect("claimable entries are pending");
             let idle_ms = self.now.0.saturating_sub(pending.delivered_at.0).max(0);
             let delivered = |reply: &mut Reply| {
                 reply.array(4);
@@ -442,7 +442,7 @@ impl Delivery<'_, '_> {
         }
     }
 
-    /// What the group has not got.
+    /// Delivers entries that the group has not yet read.
     fn deliver_new(
         &mut self,
         reply: &mut Reply,
@@ -494,7 +494,7 @@ impl Delivery<'_, '_> {
         self.sent.claimed(consumer, id, pending, group.last_id);
     }
 
-    /// What the consumer has got and not acknowledged. What was removed since comes without fields.
+    /// Redelivers the consumer's pending entries. Deleted entries have null fields.
     fn deliver_again(
         &mut self,
         reply: &mut Reply,

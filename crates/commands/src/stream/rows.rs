@@ -1,4 +1,4 @@
-//! Rows of the family.
+//! Command table for streams.
 
 use super::{add, claim, delete, group, idempotent, info, nack, pending, range, read};
 use crate::arg::Arg;
@@ -53,7 +53,7 @@ const fn stream_command(
     Command { name, arity, flags, group: Group::Stream, run: Run::Data(run), ..Command::BLANK }
 }
 
-/// Rows about the entries.
+/// Commands on stream entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
         since: "5.0.0",
-        summary: "Adds an entry to a stream, and trims the stream if that is asked for.",
+        summary: "Adds an entry to a stream and optionally trims it.",
         complexity: "O(1), and O(N) with the number of entries trimmed.",
         history: &[
             ("6.2.0", "`NOMKSTREAM`, `MINID`, `LIMIT`."),
@@ -99,8 +99,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
         ],
         since: "8.6.0",
-        summary: "Sets for how many seconds, and how many, names of entries a stream keeps for each \
-            producer, and forgets those there are.",
+        summary: "Sets the retention time and per-producer limit of a stream's idempotent IDs, \
+            and clears the tracked IDs.",
         script: "> XADD s IDMP ann 1 * f a\n1700000000000-0\n> XADD s IDMP ann 1 * f b\n\
             1700000000000-0\n> XLEN s\n1\n> XCFGSET s IDMP-DURATION 60 IDMP-MAXSIZE 10\nOK\n\
             > XADD s IDMP ann 1 * f c\n1700000000000-1\n> XCFGSET s IDMP-MAXSIZE 0\n\
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[KEY, Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")],
         since: "8.6.2",
-        summary: "Keeps under which name a producer has added an entry; what replicas are told.",
+        summary: "Records a producer's idempotent ID for an entry. Used by replication.",
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XIDMPRECORD s ann x 1-0\nOK\n\
             > XADD s IDMP ann x * f c\n1-0\n> XIDMPRECORD s ann x 2-0\n\
             (error) ERR The idempotent ID is that of another entry\n",
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[KEY, IDS],
         since: "5.0.0",
-        summary: "Removes entries of a stream by their ids; tells how many there were.",
+        summary: "Removes entries from a stream by ID and returns the number removed.",
         complexity: "O(1) for each entry.",
         script: "> XADD s 1 f a\n1-0\n> XDEL s 1 2\n1\n> XLEN s\n0\n> EXISTS s\n1\n",
         ..stream_command("xdel", Arity::AtLeast(3), WRITE_FAST, delete::xdel)
@@ -142,8 +142,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[KEY, CONDITION, COUNTED_IDS],
         since: "8.2.0",
-        summary: "Removes entries of a stream as their references allow; tells of each what became \
-            of it: 1 gone, 2 kept, -1 absent.",
+        summary: "Removes stream entries, subject to consumer group references. Returns per ID: 1 \
+            deleted, 2 still referenced, -1 not found.",
         complexity: "O(1) for each entry and group.",
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XGROUP CREATE s g 0\nOK\n\
             > XDELEX s ACKED IDS 1 1\n1) 2\n> XDELEX s DELREF IDS 2 1 7\n1) 1\n2) -1\n",
@@ -158,7 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::string("max-deleted-id").token("MAXDELETEDID").optional().since("7.0.0"),
         ],
         since: "5.0.0",
-        summary: "Sets the last id of a stream; for replication.",
+        summary: "Sets the last ID of a stream. Used by replication.",
         history: &[("7.0.0", "`ENTRIESADDED`, `MAXDELETEDID`.")],
         script: "> XADD s 1 f a\n1-0\n> XSETID s 9\nOK\n> XADD s 8 f b\n(error) ERR The ID \
             specified in XADD is equal or smaller than the target stream top item\n",
@@ -168,7 +168,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::PEEK)],
         args: &[KEY],
         since: "5.0.0",
-        summary: "Tells how many entries a stream has.",
+        summary: "Counts the entries of a stream.",
         script: "> XADD s 1 f a\n1-0\n> XLEN s\n1\n> XLEN absent\n0\n",
         ..stream_command("xlen", Arity::Exactly(2), READ.and(Flags::FAST), range::xlen)
     },
@@ -176,9 +176,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: &[KEY, Arg::string("start"), Arg::string("end"), COUNT],
         since: "5.0.0",
-        summary: "Returns the entries of a stream between two ids.",
+        summary: "Returns the entries of a stream between two IDs.",
         complexity: "O(N) with the number of entries returned.",
-        history: &[("6.2.0", "Ids that are left out themselves, with `(`.")],
+        history: &[("6.2.0", "Exclusive bounds with `(`.")],
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b g c\n2-0\n> XRANGE s (1 +\n1) 1) 2-0\n   \
             2) 1) f\n      2) b\n      3) g\n      4) c\n> XRANGE s - + COUNT 1\n1) 1) 1-0\n   \
             2) 1) f\n      2) a\n",
@@ -188,9 +188,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::READ)],
         args: &[KEY, Arg::string("end"), Arg::string("start"), COUNT],
         since: "5.0.0",
-        summary: "Returns the entries of a stream between two ids, the last one first.",
+        summary: "Returns the entries of a stream between two IDs, newest first.",
         complexity: "O(N) with the number of entries returned.",
-        history: &[("6.2.0", "Ids that are left out themselves, with `(`.")],
+        history: &[("6.2.0", "Exclusive bounds with `(`.")],
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XREVRANGE s + - COUNT 1\n\
             1) 1) 2-0\n   2) 1) f\n      2) b\n",
         ..stream_command("xrevrange", Arity::AtLeast(4), READ, range::xrevrange)
@@ -205,7 +205,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::block("streams", &[KEY.multiple(), IDS]).token("STREAMS"),
         ],
         since: "5.0.0",
-        summary: "Returns entries of streams after given ids, waiting for them if asked to.",
+        summary: "Returns stream entries after the given IDs, optionally blocking until some arrive.",
         complexity: "O(N) with the number of entries returned.",
         history: &[("7.4.0", "`+` for the last entry."), ("8.10.0", "`MAXCOUNT` and `MAXSIZE`.")],
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XREAD COUNT 1 STREAMS s 1\n\
@@ -224,7 +224,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         group: Group::Stream,
         since: "5.0.0",
-        summary: "A container for commands that tell about a stream.",
+        summary: "A container for commands that inspect a stream.",
         complexity: "Depends on subcommand.",
         subcommands: XINFO,
         ..Command::BLANK
@@ -236,7 +236,7 @@ const XINFO: &[Command] = &[
         keys: &[Keys::at(2, Access::READ)],
         args: &[KEY, Arg::block("full-block", &[Arg::word("full", "FULL"), COUNT]).optional()],
         since: "5.0.0",
-        summary: "Tells about a stream; with `FULL` also about its groups and what is pending.",
+        summary: "Describes a stream. `FULL` adds its consumer groups and pending entries.",
         history: &[
             ("6.0.0", "`FULL`."),
             ("7.0.0", "`max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `lag`."),
@@ -254,7 +254,7 @@ const XINFO: &[Command] = &[
         keys: &[Keys::at(2, Access::READ)],
         args: &[KEY],
         since: "5.0.0",
-        summary: "Tells about the groups of a stream.",
+        summary: "Describes the consumer groups of a stream.",
         history: &[("7.0.0", "`entries-read` and `lag`.")],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n> XINFO GROUPS s\n1)  1) name\n    \
             2) g\n    3) consumers\n    4) 0\n    5) pending\n    6) 0\n    7) last-delivered-id\n    \
@@ -265,7 +265,7 @@ const XINFO: &[Command] = &[
         keys: &[Keys::at(2, Access::READ)],
         args: &[KEY, GROUP],
         since: "5.0.0",
-        summary: "Tells about the consumers of a group.",
+        summary: "Describes the consumers of a group.",
         history: &[("7.2.0", "`inactive`.")],
         tips: &["nondeterministic_output"],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
@@ -280,10 +280,10 @@ const XINFO: &[Command] = &[
     },
 ];
 
-/// Rows about groups of consumers.
+/// Consumer group commands.
 pub(crate) const GROUP_COMMANDS: &[Command] = &[
     Command {
-        // Redis counts this as a read of the key, although it changes what is pending.
+        // Redis treats this as a read of the key, although it changes the PEL.
         keys: &[Keys::part_after("STREAMS", 4, 2, Access::READ)],
         args: &[
             Arg::block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
@@ -296,8 +296,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             Arg::block("streams", &[KEY.multiple(), IDS]).token("STREAMS"),
         ],
         since: "5.0.0",
-        summary: "Returns entries that a group has not got yet (`>`), or those that a consumer has \
-            not acknowledged, waiting for the former if asked to.",
+        summary: "Reads a group's undelivered entries (`>`), optionally blocking, or a consumer's pending entries.",
         complexity: "O(N) with the number of entries returned.",
         history: &[("8.4.0", "`CLAIM`."), ("8.10.0", "`MAXCOUNT` and `MAXSIZE`.")],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
@@ -317,7 +316,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[KEY, GROUP, IDS],
         since: "5.0.0",
-        summary: "Acknowledges entries that a group was given; tells how many were pending.",
+        summary: "Acknowledges entries for a consumer group and returns the number that were pending.",
         complexity: "O(1) for each entry.",
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
             > XREADGROUP GROUP g ann STREAMS s >\n1) 1) s\n   2) 1) 1) 1-0\n         2) 1) f\n            \
@@ -342,7 +341,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             Arg::word("force", "FORCE").optional(),
         ],
         since: "8.8.0",
-        summary: "Gives entries back to their group, for whoever claims them next; tells how many.",
+        summary: "Releases pending entries for other consumers to claim and returns the number released.",
         complexity: "O(1) for each entry.",
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
             > XREADGROUP GROUP g ann STREAMS s >\n1) 1) s\n   2) 1) 1) 1-0\n         2) 1) f\n            \
@@ -356,8 +355,8 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::CHANGE.and(Access::DELETE))],
         args: &[KEY, GROUP, CONDITION, COUNTED_IDS],
         since: "8.2.0",
-        summary: "Acknowledges entries and removes them as their references allow; tells of each \
-            what became of it: 1 gone, 2 kept, -1 not pending.",
+        summary: "Acknowledges and removes entries, subject to consumer group references. Returns \
+            per ID: 1 deleted, 2 still referenced, -1 not pending.",
         complexity: "O(1) for each entry and group.",
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
             > XREADGROUP GROUP g ann STREAMS s >\n1) 1) s\n   2) 1) 1) 1-0\n         2) 1) f\n            \
@@ -382,9 +381,9 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             .optional(),
         ],
         since: "5.0.0",
-        summary: "Tells what a group has not acknowledged.",
+        summary: "Lists or summarizes a consumer group's pending entries.",
         complexity: "O(N) with the number of entries returned.",
-        history: &[("6.2.0", "`IDLE`, and ids that are left out themselves.")],
+        history: &[("6.2.0", "`IDLE` and exclusive bounds.")],
         tips: &["nondeterministic_output"],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
             > XREADGROUP GROUP g ann STREAMS s >\n1) 1) s\n   2) 1) 1) 1-0\n         2) 1) f\n            \
@@ -408,7 +407,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             Arg::string("lastid").token("LASTID").optional(),
         ],
         since: "5.0.0",
-        summary: "Gives a consumer pending entries that others have not acknowledged.",
+        summary: "Transfers pending entries to a consumer.",
         complexity: "O(log N) for each entry, with the number of pending ones.",
         tips: &["nondeterministic_output"],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n\
@@ -430,10 +429,9 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             Arg::word("justid", "JUSTID").optional(),
         ],
         since: "6.2.0",
-        summary: "Gives a consumer pending entries that have been idle, and forgets those that are \
-            gone.",
+        summary: "Transfers idle pending entries to a consumer, and drops deleted ones from the pending list.",
         complexity: "O(1) if COUNT is small.",
-        history: &[("7.0.0", "The ids of entries that are gone.")],
+        history: &[("7.0.0", "The IDs of deleted entries.")],
         tips: &["nondeterministic_output"],
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XGROUP CREATE s g 0\nOK\n\
             > XREADGROUP GROUP g ann NOACK STREAMS s 5\n1) 1) s\n   2) (empty array)\n\
@@ -447,7 +445,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         group: Group::Stream,
         since: "5.0.0",
-        summary: "A container for commands about groups of consumers.",
+        summary: "A container for commands that manage consumer groups.",
         complexity: "Depends on subcommand.",
         subcommands: XGROUP,
         ..Command::BLANK
@@ -459,7 +457,7 @@ const XGROUP: &[Command] = &[
         keys: &[Keys::at(2, Access::ADD)],
         args: &[KEY, GROUP, NEW_ID, Arg::word("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
         since: "5.0.0",
-        summary: "Makes a group of consumers, which gets what comes after an id.",
+        summary: "Creates a consumer group that starts reading after the given ID.",
         history: &[("7.0.0", "`ENTRIESREAD`.")],
         script: "> XGROUP CREATE s g $\n(error) ERR The XGROUP subcommand requires the key to \
             exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty \
@@ -471,7 +469,7 @@ const XGROUP: &[Command] = &[
         keys: &[Keys::at(2, Access::CHANGE)],
         args: &[KEY, GROUP, NEW_ID, ENTRIES_READ],
         since: "5.0.0",
-        summary: "Sets the id after which a group gets entries.",
+        summary: "Sets the ID after which a consumer group reads.",
         history: &[("7.0.0", "`ENTRIESREAD`.")],
         script: "> XADD s 1 f a\n1-0\n> XGROUP CREATE s g 0\nOK\n> XGROUP SETID s g $\nOK\n\
             > XREADGROUP GROUP g ann STREAMS s >\n(nil)\n",
@@ -481,7 +479,7 @@ const XGROUP: &[Command] = &[
         keys: &[Keys::at(2, Access::TRIM)],
         args: &[KEY, GROUP],
         since: "5.0.0",
-        summary: "Removes a group of consumers.",
+        summary: "Removes a consumer group.",
         complexity: "O(N) with the number of pending entries.",
         script: "> XGROUP CREATE s g $ MKSTREAM\nOK\n> XGROUP DESTROY s g\n1\n\
             > XGROUP DESTROY s g\n0\n",
@@ -491,7 +489,7 @@ const XGROUP: &[Command] = &[
         keys: &[Keys::at(2, Access::ADD)],
         args: &[KEY, GROUP, CONSUMER],
         since: "6.2.0",
-        summary: "Makes a consumer of a group.",
+        summary: "Adds a consumer to a group.",
         script: "> XGROUP CREATE s g $ MKSTREAM\nOK\n> XGROUP CREATECONSUMER s g ann\n1\n\
             > XGROUP CREATECONSUMER s g ann\n0\n",
         ..stream_command(
@@ -505,7 +503,7 @@ const XGROUP: &[Command] = &[
         keys: &[Keys::at(2, Access::TRIM)],
         args: &[KEY, GROUP, CONSUMER],
         since: "5.0.0",
-        summary: "Removes a consumer; tells how many entries it had not acknowledged.",
+        summary: "Removes a consumer and returns its number of pending entries.",
         script: "> XGROUP CREATE s g $ MKSTREAM\nOK\n> XGROUP CREATECONSUMER s g ann\n1\n\
             > XGROUP DELCONSUMER s g ann\n0\n",
         ..stream_command("delconsumer", Arity::Exactly(5), WRITE, group::xgroup_delconsumer)

@@ -1,4 +1,4 @@
-//! What is propagated, which events there are, and corners that no row's script shows.
+//! Tests of propagation, events and edge cases not covered by the example scripts.
 
 use slotward_resp::Protocol;
 
@@ -206,7 +206,7 @@ fn replicas_follow(node: &Node) {
     assert!(node.replica().digest(node.now) == node.digest(node.now), "the stream was:\n{stream}");
 }
 
-/// Ids of entries of one stream, as a read replies them.
+/// Extracts the entry IDs from a single-stream read reply.
 fn ids(reply: &str) -> Vec<String> {
     let is_id = |word: &str| word.split_once('-').is_some_and(|(ms, _)| ms.parse::<u64>().is_ok());
     let words = reply.lines().filter_map(|line| line.rsplit(") ").next());
@@ -269,7 +269,7 @@ fn claims_tell_how_often_and_how_long_ago() {
         .map(|(_, number)| number)
         .collect();
     assert_eq!(numbers, ["70", "1", "0", "0"], "{reply}");
-    // Not to be acknowledged is what is new.
+    // `NOACK` applies only to new entries.
     assert_eq!(node.run("XPENDING s g - + 9"), "1) 1) 1-0\n   2) bob\n   3) 0\n   4) 2");
 }
 
@@ -302,7 +302,7 @@ fn what_is_given_back_counts_as_its_mode_says() {
     assert_eq!(node.run("XNACK s g FAIL 1 4 5 6"), syntax);
     assert_eq!(node.run("XNACK s g FAIL IDS 1 4 MORE"), syntax);
     assert!(node.run("XNACK s no FAIL IDS 1 4").starts_with("(error) NOGROUP"));
-    // Who dies does not take along what was given back; claims go on with it.
+    // Released entries survive the deletion of their consumer and remain claimable.
     node.run("XGROUP DELCONSUMER s g ann");
     assert_eq!(
         ids(&node.run("XAUTOCLAIM s g bob 9000000000000000000 0 JUSTID")),
@@ -335,7 +335,7 @@ fn replies_have_limits_over_all_streams() {
     let all = "STREAMS {s}1 {s}2 {s}3";
     let reply = node.run(&format!("XREADGROUP GROUP g ann MAXCOUNT 4 {all} > > >"));
     assert_eq!(ids(&reply).len(), 4);
-    // What had no place was not delivered.
+    // Entries beyond the limit were not delivered.
     assert!(node.run("XPENDING {s}2 g").starts_with("1) 1\n"));
     let reply = node.run(&format!("XREADGROUP GROUP g ann MAXSIZE 1 {all} 0 0 0"));
     assert_eq!(ids(&reply).len(), 1);
@@ -414,10 +414,10 @@ fn replicas_count_reads_as_their_master_does() {
         node.run(&format!("XADD s {id} f a"));
     }
     node.run("XGROUP CREATE s g 1 ENTRIESREAD 3");
-    // More were read now than were ever added, since the group began with a wrong number.
+    // The read counter now exceeds the entries added, because its initial value was wrong.
     node.run("XREADGROUP GROUP g c COUNT 1 STREAMS s >");
     assert!(node.run("XINFO GROUPS s").contains("10) 4"));
-    // Nor do they keep a number that their master did not.
+    // Replicas must get the master's clamped value.
     node.run("XGROUP CREATE s entriesread 1 ENTRIESREAD 9");
     node.run("XGROUP CREATE s h 1");
     node.run("XGROUP SETID s h 2 ENTRIESREAD 9");

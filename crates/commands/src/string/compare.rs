@@ -1,4 +1,5 @@
-//! Values compared where they lie: `DELEX`, `DELIFEQ`, `DIGEST`, and the conditions of `SET`.
+//! Compare-and-set and compare-and-delete: `DELEX`, `DELIFEQ`, `DIGEST`, and the conditions of
+//! `SET`.
 
 use slotward_keyspace::{Key, Str};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,7 +14,7 @@ use crate::keys::{Access, Keys};
 
 const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
 
-/// The conditions, for people.
+/// Argument descriptions of the conditions.
 pub(super) const CONDITIONS: [Arg; 4] = [
     Arg::string("ifeq-value").token("IFEQ"),
     Arg::string("ifne-value").token("IFNE"),
@@ -21,13 +22,13 @@ pub(super) const CONDITIONS: [Arg; 4] = [
     Arg::string("ifdne-digest").token("IFDNE"),
 ];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::one_of("condition", &CONDITIONS).optional()],
         since: "8.4.0",
-        summary: "Removes the key if the string there, or its digest, is or is not this one.",
+        summary: "Removes the key, optionally only if its value or digest passes a comparison.",
         complexity: "O(1) for a value, O(N) with the length of the string for a digest.",
         run: Run::Data(delex),
         script: "> SET k v\nOK\n> DELEX k IFEQ w\n0\n> DELEX k IFNE w\n1\n> DELEX k IFNE w\n0\n\
@@ -43,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::at(1, Access::REMOVE)],
         args: &[Arg::key("key"), Arg::string("value")],
         since: "9.0.0",
-        summary: "Removes the key if the string there is this one. Of Valkey.",
+        summary: "Removes the key if its value equals the given string (from Valkey).",
         run: Run::Data(delifeq),
         script: "> SET k v\nOK\n> DELIFEQ k w\n0\n> DELIFEQ k v\n1\n> DELIFEQ k v\n0\n",
         ..string_command("delifeq", Arity::Exactly(3), WRITE_FAST)
@@ -69,7 +70,7 @@ fn digest_text(value: Str<'_>) -> String {
     text
 }
 
-/// What a value is compared with.
+/// A condition on the current value or its digest.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Compare<'a> {
     with: &'a [u8],
@@ -78,7 +79,7 @@ pub(super) struct Compare<'a> {
 }
 
 impl<'a> Compare<'a> {
-    /// The condition of this name.
+    /// Parses a condition keyword and its operand.
     pub(super) fn parse(name: &[u8], with: &'a [u8]) -> Option<Compare<'a>> {
         let (by_digest, shall_equal) = match name.to_ascii_uppercase().as_slice() {
             b"IFEQ" => (false, true),
@@ -93,7 +94,7 @@ impl<'a> Compare<'a> {
     /// Whether it holds for a value.
     ///
     /// # Errors
-    /// When it is to be compared with what is no digest.
+    /// If the operand is not a valid digest.
     pub(super) fn holds(self, value: Str<'_>) -> Result<bool, CmdError> {
         let equal = if self.by_digest {
             let is_digest =
@@ -108,7 +109,7 @@ impl<'a> Compare<'a> {
         Ok(equal == self.shall_equal)
     }
 
-    /// Whether it holds where there is no key: nothing is equal to nothing.
+    /// Whether the condition holds for a missing key, which equals no value.
     pub(super) fn holds_for_nothing(self) -> bool {
         !self.shall_equal
     }
@@ -126,7 +127,7 @@ fn digest(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    // An absent key is the answer whatever follows, as in Redis.
+    // As in Redis, a missing key returns 0 before the arguments are validated.
     if !call.db.exists(&key) {
         call.reply.integer(0);
         return Ok(());

@@ -1,4 +1,4 @@
-//! `INCREX`: a number that is changed within bounds, and may get an expiry with it.
+//! `INCREX`: a bounded increment with an optional expiry.
 
 use slotward_keyspace::{ExpiryPolicy, Key, SetExpiry};
 use slotward_resp::Protocol;
@@ -15,7 +15,7 @@ use crate::keys::{Access, Keys};
 use crate::number::{Decimal, parse_integer};
 use crate::settings::deletion;
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
     keys: &[Keys::at(1, Access::READ_UPDATE)],
     args: &[
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Arg::word("enx", "ENX").optional(),
     ],
     since: "8.8.0",
-    summary: "Adds to the number at the key unless it would leave its bounds, and may set an expiry.",
+    summary: "Increments the number at the key within bounds, and optionally sets its TTL.",
     run: Run::Data(increx),
     script: "> INCREX n\n1) 1\n2) 1\n> INCREX n BYINT 5 UBOUND 4\n1) 1\n2) 0\n\
         > INCREX n BYINT 5 UBOUND 4 SATURATE\n1) 4\n2) 3\n> INCREX n EX 100 ENX\n1) 5\n2) 1\n\
@@ -51,14 +51,14 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ..string_command("increx", Arity::AtLeast(2), WRITE_OOM_FAST)
 }];
 
-/// What is added.
+/// The unparsed increment.
 #[derive(Debug, Clone, Copy)]
 enum By<'a> {
     Int(&'a [u8]),
     Float(&'a [u8]),
 }
 
-/// The arguments, taken apart but not yet read as numbers.
+/// The options, with numeric operands still unparsed.
 #[derive(Debug, Default, Clone, Copy)]
 struct Options<'a> {
     by: Option<By<'a>>,
@@ -119,11 +119,11 @@ impl<'a> Options<'a> {
     }
 }
 
-/// What came out: how it is stored and shown.
+/// The new value and the applied delta.
 struct Counted {
     value: Number,
     delta: Number,
-    /// Nothing happened, because a bound was in the way.
+    /// The increment would have crossed a bound and was not applied.
     refused: bool,
 }
 
@@ -220,7 +220,7 @@ impl Change {
         Ok(Change::Float { increment, lower, upper })
     }
 
-    /// What becomes of the number at the key, absent ones being 0.
+    /// Computes the new value. A missing key counts as 0.
     fn apply(
         self,
         call: &mut Call<'_>,
@@ -232,7 +232,7 @@ impl Change {
             Change::Int { increment, lower, upper } => {
                 let old =
                     value.map_or(Some(0), |value| value.as_int()).ok_or(CmdError::NotAnInteger)?;
-                // Wide enough for every sum.
+                // The sum cannot overflow an `i128`.
                 let sum = i128::from(old) + i128::from(increment);
                 let within = sum.clamp(lower.into(), upper.into());
                 if within != sum && !saturate {
@@ -240,7 +240,7 @@ impl Change {
                 }
                 let delta = i64::try_from(within - i128::from(old))
                     .map_err(|_| CmdError::text("ERR applied increment would overflow"))?;
-                // Between two bounds that fit.
+                // Clamped to `i64` bounds, so the cast is lossless.
                 let value = Number::Int(within as i64);
                 Ok(Counted { value, delta: Number::Int(delta), refused: false })
             }
@@ -252,7 +252,7 @@ impl Change {
                     return Err(CmdError::text("ERR value cannot be Infinity"));
                 }
                 let zero = Decimal::Exact(0);
-                // No sum is one beyond what can be written, on the side it was going to.
+                // `None` means overflow in the direction of the increment.
                 let sum = old.checked_add(increment);
                 let too_much =
                     sum.map_or(increment.is_more_than(zero), |sum| sum.is_more_than(upper));

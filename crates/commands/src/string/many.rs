@@ -1,4 +1,4 @@
-//! `MSETEX`: several keys at one moment, on one condition, with one expiry.
+//! `MSETEX`: sets several keys atomically, with a shared condition and expiry.
 
 use slotward_keyspace::Key;
 
@@ -11,7 +11,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Begin, Find, Keys};
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
     keys: &[Keys {
         begin: Begin::Index(1),
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         .optional(),
     ],
     since: "8.4.0",
-    summary: "Makes several keys hold strings if all or none of them exist, with one expiry.",
+    summary: "Sets several keys to strings with a shared TTL, optionally only if all or none exist.",
     complexity: "O(N) with the number of keys.",
     tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
     run: Run::Data(msetex),
@@ -77,7 +77,7 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         let (key, value): (Key<'_>, _) = (call.key(index), call.arg(index + 1));
         call.db.set_string(&key, value, options.set_expiry(expires_at));
         call.notify(EventClass::STRING, "set", key.bytes);
-        // One by one, for replicas that do not know this command.
+        // Propagate one `SET` per key, for replicas that lack this command.
         match moment {
             Some(at) => {
                 call.effects.propagate([b"SET", key.bytes, value, b"PXAT", at]);

@@ -8,7 +8,7 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::expire::{Unit, expiry_moment};
 
-/// Whose options these are: each takes some.
+/// The command being parsed. Each accepts a subset of the options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionsOf {
     Set,
@@ -16,7 +16,7 @@ pub(super) enum OptionsOf {
     MSetEx,
 }
 
-/// What was asked for.
+/// The parsed options.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Options<'a> {
     pub(super) condition: Condition<'a>,
@@ -26,7 +26,7 @@ pub(super) struct Options<'a> {
     pub(super) expiry: Option<Expiry<'a>>,
 }
 
-/// When a value is set.
+/// The condition for setting a value.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) enum Condition<'a> {
     #[default]
@@ -41,12 +41,12 @@ pub(super) enum Condition<'a> {
 pub(super) struct Expiry<'a> {
     number: &'a [u8],
     unit: Unit,
-    /// As opposed to a span from now.
+    /// Whether this is a Unix time rather than a TTL.
     pub(super) is_moment: bool,
 }
 
 impl<'a> Expiry<'a> {
-    /// The one that the arguments at `index` write.
+    /// Parses the expiry option at `index`.
     pub(super) fn parse(call: &Call<'a>, index: usize) -> Option<Expiry<'a>> {
         let (_, unit, is_moment) = [
             ("EX", Unit::Seconds, false),
@@ -59,15 +59,15 @@ impl<'a> Expiry<'a> {
         Some(Expiry { number: call.argv.get(index + 1)?, unit, is_moment })
     }
 
-    /// Whether it means the same wherever and whenever it is said.
+    /// Whether this is `PXAT`, which can be propagated verbatim.
     pub(super) fn is_exact(self) -> bool {
         self.is_moment && matches!(self.unit, Unit::Millis)
     }
 
-    /// The moment meant, for a command of this name.
+    /// Returns the absolute expiry time. `command` is used in errors.
     ///
     /// # Errors
-    /// When the number is none, not positive, or too large.
+    /// If the number is invalid, not positive, or too large.
     pub(super) fn moment(
         self,
         now: UnixMillis,
@@ -82,7 +82,7 @@ impl<'a> Options<'a> {
     /// The options from the argument `first` on.
     ///
     /// # Errors
-    /// What the command does not know, what contradicts, what lacks its operand.
+    /// If an option is unknown, conflicts with another, or lacks its operand.
     pub(super) fn parse(call: &Call<'a>, first: usize, of: OptionsOf) -> Result<Self, CmdError> {
         let mut options = Options::default();
         let mut index = first;
@@ -119,7 +119,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The same word may be said again, as in Redis.
+    /// The same condition may be repeated, as in Redis.
     fn allows_condition(&self, word: &str) -> bool {
         match self.condition {
             Condition::None => true,
@@ -129,16 +129,16 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// An expiry may be given once more only in the same way, as in Redis.
+    /// An expiry may be repeated only with the same keyword, as in Redis.
     fn allows_expiry(&self, expiry: Expiry<'_>) -> bool {
         let same = |old: Expiry<'_>| (old.unit, old.is_moment) == (expiry.unit, expiry.is_moment);
         !self.keep_ttl && !self.persist && self.expiry.is_none_or(same)
     }
 
-    /// When the key shall expire, if that was said.
+    /// Returns the expiry time, if one was given.
     ///
     /// # Errors
-    /// As [`Expiry::moment`].
+    /// As [`Expiry::resolve`].
     pub(super) fn expires_at(
         &self,
         now: UnixMillis,
@@ -147,7 +147,7 @@ impl<'a> Options<'a> {
         self.expiry.map(|expiry| expiry.moment(now, command)).transpose()
     }
 
-    /// What becomes of the expiry of a key that is set.
+    /// Returns whether to set, keep or clear the key's TTL.
     pub(super) fn set_expiry(&self, expires_at: Option<UnixMillis>) -> SetExpiry {
         match expires_at {
             Some(at) => SetExpiry::At(at),

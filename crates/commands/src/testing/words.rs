@@ -1,4 +1,4 @@
-//! Commands made from the rows' own documentation of their arguments, by somebody else's choices.
+//! Generates commands from their argument descriptions, using caller-supplied randomness.
 
 use slotward_resp::OwnedArgs;
 
@@ -36,20 +36,20 @@ const DOCUMENTS: &[&str] = &[
 const DOUBLES: &[&str] = &["0", "1", "-2.5", "1e3", "inf", "-inf", "nan"];
 const PATTERNS: &[&str] = &["*", "h*", "#", "{t}*", "?"];
 const MOMENTS: &[&str] = &["1", "1700000100", "1700000100000", "33177117420", "33177117420000"];
-/// Longest string that is made byte by byte.
+/// Maximum length of a string of random bytes.
 const ODD_BYTES_MAX: u64 = 24;
 
-/// Chooses a number below the one given, which is not 0.
+/// Returns a number below the given nonzero bound.
 pub type Below<'a> = dyn FnMut(u64) -> u64 + 'a;
 
-/// The data commands from which others are made.
+/// Generates random data commands.
 pub struct Words {
-    /// Their names, and their rows.
+    /// Command names and table entries.
     commands: Vec<(Vec<&'static str>, &'static Command)>,
 }
 
 impl Words {
-    /// The commands, subcommands too, that are wanted.
+    /// Creates a generator for the commands that pass `is_wanted`, including their subcommands.
     pub fn of(is_wanted: impl Fn(&Command) -> bool) -> Words {
         let mut commands = Vec::new();
         for command in crate::all().filter(|command| is_wanted(command)) {
@@ -62,7 +62,7 @@ impl Words {
         Words { commands }
     }
 
-    /// One of the commands with arguments as its row describes them; now and then as it does not.
+    /// Generates a command whose arguments usually match its description.
     pub fn command(&self, below: &mut Below<'_>) -> OwnedArgs {
         let (names, command) = &self.commands[below(self.commands.len() as u64) as usize];
         let mut out: Vec<Vec<u8>> = names.iter().map(|name| name.as_bytes().to_vec()).collect();
@@ -89,7 +89,7 @@ fn string(below: &mut Below<'_>) -> Vec<u8> {
     (0..below(ODD_BYTES_MAX)).map(|_| below(256) as u8).collect()
 }
 
-/// Appends what an argument may look like on the wire.
+/// Appends a random instance of `arg`.
 fn write_arg(below: &mut Below<'_>, arg: &Arg, out: &mut Vec<Vec<u8>>) {
     if arg.optional && below(3) > 0 {
         return;

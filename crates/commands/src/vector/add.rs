@@ -9,11 +9,11 @@ use super::{EFFORT_MAX, INVALID_VECTOR, at_least, dimension_mismatch, is_word, p
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// How many neighbours are considered if nothing is said.
+/// Default `EF`: the number of neighbour candidates considered.
 const EFFORT_DEFAULT: u64 = 200;
 
 struct Add<'a> {
-    /// Dimensions to keep.
+    /// Target dimension of `REDUCE`.
     reduce: Option<usize>,
     vector: Vec<f32>,
     element: &'a [u8],
@@ -48,7 +48,7 @@ impl<'a> Add<'a> {
             let more = index + 1 < argc;
             let word = |word| is_word(argv, index, word);
             if word("CAS") {
-                // Says how to go about it, not what to do: nothing is done in the background here.
+                // Accepted and ignored: inserts never run in the background.
             } else if word("NOQUANT") {
                 add.quantization = Quantization::None;
             } else if word("Q8") {
@@ -75,7 +75,7 @@ impl<'a> Add<'a> {
         Ok(add)
     }
 
-    /// Whether the set takes such a vector.
+    /// Checks that the vector and options are compatible with the set.
     fn check(&self, set: &VectorSet) -> Result<(), CmdError> {
         let (shape, given) = (set.shape(), self.vector.len());
         if self.quantization != shape.quantization {
@@ -89,7 +89,7 @@ impl<'a> Add<'a> {
                 "ERR cannot add projection to existing set without projection",
             ));
         }
-        // A set with a projection takes vectors only together with it.
+        // A set with a projection requires `REDUCE`.
         let kept = self.reduce.unwrap_or(given);
         let is_projected = set.projection().is_some() == self.reduce.is_some();
         if !is_projected || kept != shape.dim || given != set.input_dim() {
@@ -122,7 +122,7 @@ pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
             call.db.insert(&key, Value::VectorSet(Box::new(set)), None);
         }
     }
-    let set = call.db.vector_set_mut(&key)?.expect("the set is there");
+    let set = call.db.vector_set_mut(&key)?.expect("the set exists");
     let is_new = set.insert(add.element, &add.vector, add.effort);
     if let Some(attributes) = add.attributes {
         let element = set.find(add.element).expect("the element was added");

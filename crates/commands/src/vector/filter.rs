@@ -1,24 +1,24 @@
-//! Filter expressions: which elements of a vector set are wanted, by their attributes.
+//! Filter expressions over the attributes of vector set elements.
 //!
-//! `.year >= 1980 and .genre in ["action", "drama"]`: compiled once to steps for a stack, so neither
-//! the parser nor the evaluation goes deeper with the expression. An element matches if the result
-//! is true; one that lacks a field the expression names, or has none at all, does not.
+//! An expression such as `.year >= 1980 and .genre in ["action", "drama"]` is compiled once for a
+//! stack machine, so neither parsing nor evaluation recurses. An element matches if the result is
+//! true. It never matches if it lacks a referenced field or has no attributes.
 
 use std::borrow::Cow;
 
 use super::json;
 
-/// Longest expression.
+/// Maximum expression length.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
-/// A value in an expression, or of an attribute. Truth values are 1 and 0.
+/// An expression or attribute value. Booleans are 1 and 0.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value<'t> {
     Number(f64),
     Text(Cow<'t, [u8]>),
     Null,
     List(Vec<Value<'t>>),
-    /// A list of the expression.
+    /// A list borrowed from the expression.
     Lent(&'t [Value<'t>]),
 }
 
@@ -42,7 +42,7 @@ enum Op {
     Not,
 }
 
-/// How operators are written, those first that others begin with, and how tightly they bind.
+/// Operator tokens and their precedence. Longer tokens come before their prefixes.
 const OPERATORS: &[(&str, Op, u8)] = &[
     ("or", Op::Or, 0),
     ("||", Op::Or, 0),
@@ -77,10 +77,10 @@ pub(super) struct Filter {
     steps: Vec<Step>,
 }
 
-/// Where an expression is wrong.
+/// A syntax error in an expression.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SyntaxError<'t> {
-    /// What stands there.
+    /// The text at the error.
     pub(super) near: &'t [u8],
 }
 
@@ -93,7 +93,7 @@ impl Filter {
         Parser { text, at: 0, steps: Vec::new(), pending: Vec::new() }.parse()
     }
 
-    /// Whether an element with these attributes is wanted.
+    /// Whether an element with these attributes matches.
     pub(super) fn accepts(&self, attributes: &[u8]) -> bool {
         let mut stack: Vec<Value<'_>> = Vec::new();
         for step in &self.steps {
@@ -165,7 +165,7 @@ impl Value<'_> {
         }
     }
 
-    /// The number that it is or writes, else 0.
+    /// Coerces the value to a number, defaulting to 0.
     fn number(&self) -> f64 {
         match self {
             Value::Number(number) => *number,
@@ -209,7 +209,7 @@ impl Value<'_> {
     }
 }
 
-/// What waits for its right operand, or for a closing parenthesis.
+/// An operator stack entry, awaiting its right operand or closing parenthesis.
 enum Pending {
     Op(Op, u8),
     Parenthesis,
@@ -244,7 +244,7 @@ impl<'t> Parser<'t> {
         Ok(Filter { steps: self.steps })
     }
 
-    /// What is left, without leading blanks.
+    /// Skips whitespace and returns the remaining input.
     fn rest(&mut self) -> &'t [u8] {
         let text = &self.text[self.at..];
         let rest = text.trim_ascii_start();
@@ -252,7 +252,7 @@ impl<'t> Parser<'t> {
         rest
     }
 
-    /// What stands here is wrong; the whole, if nothing does.
+    /// Reports an error at the current position, or for the whole expression at the end of input.
     fn error<T>(&self) -> Result<T, SyntaxError<'t>> {
         let rest = &self.text[self.at..];
         Err(SyntaxError { near: if rest.is_empty() { self.text } else { rest } })
@@ -263,7 +263,7 @@ impl<'t> Parser<'t> {
         if !rest.starts_with(word) {
             return false;
         }
-        // A word ends where no letter follows.
+        // A keyword must end at a word boundary.
         let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
         if is_letter(&word[0]) && rest.get(word.len()).is_some_and(is_letter) {
             return false;
@@ -272,7 +272,7 @@ impl<'t> Parser<'t> {
         true
     }
 
-    /// An operand, with what stands before it.
+    /// Parses an operand, including leading parentheses and negations.
     fn operand(&mut self) -> Result<(), SyntaxError<'t>> {
         loop {
             if self.takes(b"(") {
@@ -355,7 +355,7 @@ impl<'t> Parser<'t> {
         self.error()
     }
 
-    /// A list of literals, with a comma between any two; one behind the last does no harm.
+    /// Parses a comma-separated list of literals. A trailing comma is allowed.
     fn list(&mut self) -> Result<Value<'static>, SyntaxError<'t>> {
         self.at += 1;
         let mut items = Vec::new();
@@ -372,7 +372,7 @@ impl<'t> Parser<'t> {
         let found = OPERATORS.iter().find(|(word, _, _)| self.takes(word.as_bytes()));
         let Some((_, op, binds)) = found else { return self.error() };
         while let Some(Pending::Op(before, tighter)) = self.pending.last() {
-            // Powers go from the right: `2 ** 3 ** 2` is 512.
+            // Exponentiation is right-associative: `2 ** 3 ** 2` is 512.
             if tighter < binds || tighter == binds && *op == Op::Power {
                 break;
             }
@@ -383,7 +383,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// Ends what the last open parenthesis began; false if none is open.
+    /// Closes the innermost parenthesis. Returns false if none is open.
     fn close(&mut self) -> bool {
         while let Some(pending) = self.pending.pop() {
             match pending {

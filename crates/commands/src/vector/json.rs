@@ -1,14 +1,14 @@
 //! Attributes: the fields of a JSON object, found without building a tree.
 //!
-//! Only as much is looked at as is needed to find a field, so what follows it may be anything. What
-//! no filter can use (objects within objects) is passed over.
+//! Scanning stops at the requested field, so the rest is not validated. Nested objects, which
+//! filters cannot use, are skipped.
 
 use std::borrow::Cow;
 
 use super::filter::Value;
 
-/// The value of a field at the top of an object; the first one, if there are several. `None` if there
-/// is none, or none that filters know.
+/// Returns the first top-level field called `name`, or `None` if it is missing or its type is
+/// unsupported.
 pub(super) fn field<'t>(text: &'t [u8], name: &[u8]) -> Option<Value<'t>> {
     let mut scan = Scan { text, at: 0 };
     scan.expect(b'{')?;
@@ -19,12 +19,12 @@ pub(super) fn field<'t>(text: &'t [u8], name: &[u8]) -> Option<Value<'t>> {
             return scan.value();
         }
         scan.skip_value()?;
-        // What is no comma ends the object, or is no object.
+        // Anything but a comma is the end of the object or malformed input.
         scan.expect(b',')?;
     }
 }
 
-/// Reads from the beginning; `None` wherever the text is not what it should be.
+/// A forward-only scanner. Methods return `None` on malformed input.
 struct Scan<'t> {
     text: &'t [u8],
     at: usize,
@@ -41,7 +41,7 @@ impl<'t> Scan<'t> {
         (self.peek()? == byte).then(|| self.at += 1)
     }
 
-    /// The text between two quotes, which the scan then is behind, and whether it has escapes.
+    /// Consumes a quoted string. Returns its raw content and whether it has escapes.
     fn quoted(&mut self) -> Option<(&'t [u8], bool)> {
         self.expect(b'"')?;
         let begin = self.at;
@@ -64,7 +64,7 @@ impl<'t> Scan<'t> {
         if escapes { unescaped(text).map(Cow::Owned) } else { Some(Cow::Borrowed(text)) }
     }
 
-    /// A number or a word.
+    /// Consumes a number or keyword.
     fn bare(&mut self) -> &'t [u8] {
         let rest = &self.text[self.at..];
         let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
@@ -104,7 +104,7 @@ impl<'t> Scan<'t> {
         }
         loop {
             if self.peek()? == b'[' {
-                // A list in a list equals nothing.
+                // A nested list is treated as null.
                 self.skip_value()?;
                 items.push(Value::Null);
             } else {
@@ -118,7 +118,7 @@ impl<'t> Scan<'t> {
         }
     }
 
-    /// Passes over a value with all that is in it.
+    /// Skips a value, including nested ones.
     fn skip_value(&mut self) -> Option<()> {
         let mut depth = 0usize;
         loop {
@@ -147,7 +147,7 @@ impl<'t> Scan<'t> {
     }
 }
 
-/// The text that an escaped one stands for.
+/// Decodes escape sequences.
 fn unescaped(text: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;

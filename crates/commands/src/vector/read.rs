@@ -1,4 +1,4 @@
-//! What is in a vector set: the commands that only look.
+//! Read-only vector set commands.
 
 use std::ops::Bound;
 
@@ -145,7 +145,7 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
             let count = parse_integer(&argv[2]);
             let count = count.ok_or(CmdError::text("ERR COUNT value is not an integer"))?;
             if count == 0 {
-                // Whatever the key holds.
+                // Regardless of the key's type.
                 call.reply.array(0);
                 return Ok(());
             }
@@ -185,7 +185,7 @@ pub(super) fn vrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (from, to) = (lex_bound(&argv[2])?, lex_bound(&argv[3])?);
     let count = match argv.len() {
         4 => usize::MAX,
-        // What is below zero means all.
+        // A negative count means no limit.
         5 => usize::try_from(call.int(4)?).unwrap_or(usize::MAX),
         _ => return Err(CmdError::Syntax),
     };
@@ -201,7 +201,7 @@ pub(super) fn vrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let header = reply.deferred_array();
     let mut written = 0;
-    // Nothing lies behind the end or before the beginning.
+    // A range that starts at `+` or ends at `-` is empty.
     if from != LexBound::Max && to != LexBound::Min {
         for name in set.range(bound(from), bound(to)).take(count) {
             reply.bulk(name);

@@ -1,4 +1,4 @@
-//! Rows of the family.
+//! Command table for vector sets.
 
 use super::{add, change, read, similar};
 use crate::arg::Arg;
@@ -36,7 +36,7 @@ const fn vector_command(
     }
 }
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::string("attributes").token("SETATTR").optional(),
             Arg::integer("numlinks").token("M").optional(),
         ],
-        summary: "Adds an element with a vector to a vector set, or gives it another vector.",
+        summary: "Adds an element to a vector set, or updates its vector.",
         complexity: "O(log(N)) with N elements.",
         script: "> VADD v VALUES 3 1 2 3 a\n1\n> VADD v VALUES 3 3 2 1 a CAS Q8 EF 50 M 16\n0\n\
             > VADD v VALUES 2 1 2 b\n\
@@ -70,14 +70,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells how many elements a vector set has.",
+        summary: "Counts the elements of a vector set.",
         script: "> VCARD v\n0\n> VADD v VALUES 2 1 1 a\n1\n> VCARD v\n1\n",
         ..vector_command("vcard", Arity::Exactly(2), READ_FAST, read::vcard)
     },
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells how many dimensions the vectors of a vector set have.",
+        summary: "Returns a vector set's number of dimensions.",
         script: "> VADD v VALUES 2 1 1 a\n1\n> VDIM v\n2\n> VDIM absent\n\
             (error) ERR key does not exist\n",
         ..vector_command("vdim", Arity::Exactly(2), READ_FAST, read::vdim)
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: READ_KEY,
         args: &[KEY, ELEMENT, Arg::word("raw", "RAW").optional()],
-        summary: "Returns the vector of an element, as numbers or as it is kept.",
+        summary: "Returns the vector of an element, as numbers or in its raw stored form.",
         complexity: "O(D) with D dimensions.",
         script: "> VADD v VALUES 2 3 4 a NOQUANT\n1\n> VEMB v a\n1) 3\n2) 4\n\
             > VADD b VALUES 3 3 -4 0.5 a BIN\n1\n> VEMB b a\n1) 1\n2) -1\n3) 1\n\
@@ -104,8 +104,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: PEEK_KEY,
         args: &[KEY],
-        summary: "Tells how a vector set is built.",
-        // Numbers of sets differ from process to process, so only what is absent is shown.
+        summary: "Returns the parameters and statistics of a vector set.",
+        // Set IDs differ between processes, so the example uses a missing key.
         script: "> VINFO absent\n(nil)\n",
         ..vector_command("vinfo", Arity::Exactly(2), READ_FAST, read::vinfo)
     },
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: PEEK_KEY,
         args: &[KEY, ELEMENT],
         since: "8.2.0",
-        summary: "Tells whether a vector set has an element.",
+        summary: "Checks whether a vector set has an element.",
         script: "> VADD v VALUES 2 1 1 a\n1\n> VISMEMBER v a\n1\n> VISMEMBER v b\n0\n",
         ..vector_command("vismember", Arity::Exactly(3), READ, read::vismember)
     },
@@ -142,7 +142,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: READ_KEY,
         args: &[KEY, Arg::string("start"), Arg::string("end"), Arg::integer("count").optional()],
         since: "8.4.0",
-        summary: "Returns the elements between two names, in the order of their bytes.",
+        summary: "Returns the elements between two names, in lexicographic order.",
         complexity: "O(log(N)+M) with N elements, of which M are returned.",
         script: "> VADD v VALUES 2 1 1 b\n1\n> VADD v VALUES 2 1 1 a\n1\n\
             > VRANGE v - +\n1) a\n2) b\n> VRANGE v (a [b\n1) b\n> VRANGE v - + 1\n1) a\n\
@@ -161,7 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::at(1, Access::CHANGE)],
         args: &[KEY, ELEMENT, Arg::string("attributes")],
-        summary: "Sets the attributes of an element, a JSON object; an empty text takes them away.",
+        summary: "Sets the JSON attributes of an element. An empty string removes them.",
         script: "> VADD v VALUES 2 1 1 a\n1\n> VSETATTR v a {}\n1\n> VGETATTR v a\n{}\n\
             > VSETATTR v a \"\"\n1\n> VGETATTR v a\n(nil)\n> VSETATTR v absent {}\n0\n",
         ..vector_command("vsetattr", Arity::Exactly(4), WRITE.and(Flags::FAST), change::vsetattr)
@@ -181,7 +181,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::word("truth", "TRUTH").optional(),
             Arg::word("nothread", "NOTHREAD").optional(),
         ],
-        summary: "Returns the elements whose vectors are nearest to a vector or to an element's.",
+        summary: "Returns the nearest neighbours of a vector or an element.",
         complexity: "O(log(N)) with N elements; O(N) with TRUTH.",
         history: &[("8.2.0", "WITHATTRIBS.")],
         script: "> VADD v VALUES 2 1 0 a NOQUANT SETATTR '{\"n\":1}'\n1\n\

@@ -11,9 +11,9 @@ use crate::number::parse_double;
 
 const COUNT_DEFAULT: u64 = 10;
 const EFFORT_DEFAULT: u64 = 100;
-/// Elements looked at for each that is wanted, if a filter may refuse them.
+/// Default number of candidates visited per requested result when filtering.
 const FILTERED_FOR_EACH: usize = 100;
-/// Bytes of a wrong expression that an error shows.
+/// Maximum bytes of an invalid expression quoted in an error.
 const SHOWN_MAX: usize = 128;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Options {
     effort: usize,
     filter: Option<Filter>,
     filter_effort: Option<usize>,
-    /// How much less than 1 a similarity may be.
+    /// Results need a similarity of at least `1 - epsilon`.
     epsilon: Option<f64>,
     all: bool,
 }
@@ -48,7 +48,7 @@ impl Options {
             } else if word("TRUTH") {
                 options.all = true;
             } else if word("NOTHREAD") {
-                // Nothing runs in another thread here.
+                // Accepted and ignored: searches never use another thread.
             } else if word("COUNT") && more {
                 index += 1;
                 let count = at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid COUNT"))?;
@@ -93,7 +93,7 @@ impl Options {
             None => true,
             Some(filter) => set.attributes(element).is_some_and(|text| filter.accepts(text)),
         });
-        // In the 32 bits that distances have: one of exactly so much is near enough.
+        // Compare as `f32`, like the distances, so that the bound is inclusive.
         let farthest = self.epsilon.map_or(f32::INFINITY, |epsilon| (2.0 * epsilon) as f32);
         let near = found.into_iter().take_while(|(_, distance)| *distance <= farthest);
         near.map(|(element, distance)| (element, similarity(distance))).collect()
@@ -106,7 +106,7 @@ fn syntax_error(error: SyntaxError<'_>) -> CmdError {
     CmdError::Other(format!("ERR syntax error in FILTER expression near: {near}").into())
 }
 
-/// What to look for, and the index behind it.
+/// Parses the query vector or element, and returns it with the next index.
 fn query(argv: Args<'_>, set: &VectorSet) -> Result<(VectorQuery, usize), CmdError> {
     if is_word(argv, 2, "ELE") {
         let element = set.find(&argv[3]);

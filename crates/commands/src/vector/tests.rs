@@ -1,4 +1,4 @@
-//! What scripts do not show: shapes in RESP3, refusals, what is propagated.
+//! Tests beyond the example scripts: RESP3 replies, errors and propagation.
 
 use slotward_resp::Protocol;
 

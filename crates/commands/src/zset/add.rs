@@ -11,13 +11,13 @@ use crate::zset::bounds::drop_if;
 struct Options {
     /// Only new members.
     nx: bool,
-    /// Only members that are there.
+    /// Only existing members.
     xx: bool,
     /// Only to a greater score.
     gt: bool,
     /// Only to a lower score.
     lt: bool,
-    /// Reply the changed ones too.
+    /// Also count updated members in the reply.
     ch: bool,
     /// Add to the score.
     incr: bool,
@@ -65,7 +65,7 @@ impl Options {
         Ok(())
     }
 
-    /// The score that a member with the score `old` gets, if any.
+    /// Returns the member's new score, or `None` if the options prevent the update.
     fn decide(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, CmdError> {
         let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
         if self.nx {
@@ -81,7 +81,7 @@ impl Options {
 }
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    // Most calls have no option, and a score does not begin with a letter of one.
+    // Fast path: most calls have no options, and no option starts with a digit.
     let plain = call.arg(2).first().is_some_and(u8::is_ascii_digit) && call.argv.len() == 4;
     let options =
         if plain { Options { first: 2, ..Options::default() } } else { Options::parse(call)? };
@@ -92,19 +92,19 @@ pub(super) fn zincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     add(call, Options { incr: true, first: 2, ..Options::default() })
 }
 
-/// What became of the members of one call.
+/// The outcome of a `ZADD`.
 #[derive(Default)]
 struct Added {
     added: u64,
     updated: u64,
-    /// The score of the last one, unless it was refused.
+    /// The last member's score, unless its update was skipped.
     score: Option<f64>,
 }
 
 fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     let (argv, limits) = (call.argv, &call.settings.limits);
     let first_score = call.double(options.first)?;
-    // All scores are looked at before anything changes.
+    // Validate all scores before changing anything.
     for index in (options.first + 2..argv.len()).step_by(2) {
         call.double(index)?;
     }

@@ -1,4 +1,4 @@
-//! Those that wait for a member: `BZPOPMIN`, `BZPOPMAX`, `BZMPOP`.
+//! Blocking sorted set commands: `BZPOPMIN`, `BZPOPMAX`, `BZMPOP`.
 
 use slotward_keyspace::{End, Kind};
 
@@ -12,16 +12,15 @@ use crate::keys::{Access, Keys};
 
 const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
-const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "A timeout with a fraction.")];
+const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
-/// Rows of the family.
+/// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         keys: &[Keys::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "5.0.0",
-        summary: "Takes the member with the lowest score out of the first sorted set that has any, and \
-            waits for one.",
+        summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
         history: FRACTIONS,
         run: Run::Data(bzpopmin),
@@ -34,8 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "5.0.0",
-        summary: "Takes the member with the highest score out of the first sorted set that has any, and \
-            waits for one.",
+        summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
         history: FRACTIONS,
         run: Run::Data(bzpopmax),
@@ -53,9 +51,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::integer("count").token("COUNT").optional(),
         ],
         since: "7.0.0",
-        summary: "Takes members out of the first of several sorted sets that has any, and waits for \
-            some.",
-        complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are taken.",
+        summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
+        complexity: "O(K)+O(M*log(N)) with K keys and N members of which M are popped.",
         run: Run::Data(bzmpop),
         script: "> ZADD {z}2 1 a 2 b\n2\n> BZMPOP 0 2 {z}1 {z}2 MIN\n1) {z}2\n2) 1) 1) a\n      2) 1\n\
             > BZMPOP 1 1 {z}1 MAX COUNT 2\n(nil)\n> BZMPOP -1 0 {z}1 MIN\n\

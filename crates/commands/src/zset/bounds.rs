@@ -1,4 +1,4 @@
-//! Ranges as arguments write them, and scored members as replies show them.
+//! Parsing of range bounds, and replies for members with scores.
 
 use slotward_keyspace::{Item, Key, LexBound, ScoreBound};
 use slotward_resp::{Protocol, Reply};
@@ -9,18 +9,18 @@ use crate::error::CmdError;
 use crate::list::reply_item;
 use crate::number::parse_double;
 
-/// A bound of scores: a number, after `(` if it is itself outside.
+/// Parses a score bound; a leading `(` makes it exclusive.
 pub(super) fn score_bound(text: &[u8]) -> Result<ScoreBound, CmdError> {
     let (exclusive, number) = match text {
         [b'(', rest @ ..] => (true, rest),
         _ => (false, text),
     };
-    // Redis reads no digits at all as zero here.
+    // Redis parses an empty number as zero here.
     let value = if number.is_empty() { Some(0.0) } else { parse_double(number) };
     value.map(|value| ScoreBound { value, exclusive }).ok_or(CmdError::MinMaxNotAFloat)
 }
 
-/// A bound of texts: `-`, `+`, or a text after `[` or `(`.
+/// Parses a lexicographic bound: `-`, `+`, or a string after `[` or `(`.
 pub(crate) fn lex_bound(text: &[u8]) -> Result<LexBound<'_>, CmdError> {
     match text {
         b"-" => Ok(LexBound::Min),
@@ -31,7 +31,7 @@ pub(crate) fn lex_bound(text: &[u8]) -> Result<LexBound<'_>, CmdError> {
     }
 }
 
-/// Writes the header of an array of members: with scores it is one of pairs in RESP3, flat in RESP2.
+/// Writes the header of a member array. With scores, it holds pairs in RESP3 and is flat in RESP2.
 pub(super) fn members_header(reply: &mut Reply, len: usize, with_scores: bool) {
     let flat = with_scores && reply.protocol() == Protocol::Resp2;
     reply.array(if flat { len * 2 } else { len });

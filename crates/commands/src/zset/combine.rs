@@ -19,27 +19,27 @@ enum How {
     Diff,
 }
 
-/// How the scores of one member in several sets become one.
+/// The function that combines a member's scores across inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
     Min,
     Max,
-    /// Every set that has the member counts its weight, whatever the score.
+    /// Sums the weights of the inputs that contain the member, ignoring scores.
     Count,
 }
 
 impl Aggregate {
     fn apply(self, one: f64, other: f64) -> f64 {
         match self {
-            // The sum of two opposite infinities is no number; Redis takes zero.
+            // The sum of opposite infinities is NaN; Redis uses zero.
             Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
             Aggregate::Min => one.min(other),
             Aggregate::Max => one.max(other),
         }
     }
 
-    /// What a member's score in one set contributes.
+    /// Returns the weighted contribution of one score.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { zero_if_nan(score * weight) }
     }
@@ -49,7 +49,7 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// What is done with the result.
+/// The destination of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Use {
     Reply,
@@ -61,7 +61,7 @@ struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Count no further than this; 0 means to the end.
+    /// Stop counting at this value; 0 means no limit.
     limit: usize,
 }
 
@@ -114,7 +114,7 @@ impl Options {
     }
 }
 
-/// One of the sets that are combined; a key that does not exist is an empty one.
+/// An input set. A missing key is empty.
 #[derive(Clone, Copy)]
 enum Input<'v> {
     Absent,
@@ -149,7 +149,7 @@ impl<'v> Input<'v> {
         }
     }
 
-    /// Shows members until `visit` says that it has enough.
+    /// Visits members until `visit` returns false.
     fn visit(&self, visit: &mut dyn FnMut(Item<'_>, f64) -> bool) {
         match self {
             Input::Absent => {}
@@ -163,7 +163,7 @@ impl<'v> Input<'v> {
     }
 }
 
-/// The arguments of one of these commands from its `numkeys` on.
+/// Parses `numkeys` and returns the index after the input keys.
 fn inputs_end(call: &Call<'_>, numkeys: usize, name: &str) -> Result<usize, CmdError> {
     let count = call.int(numkeys)?;
     if count < 1 {
@@ -181,7 +181,7 @@ fn run(call: &mut Call<'_>, how: How, for_what: Use, name: &'static str) -> Resu
     let (limits, seed) = (&call.settings.limits, call.random.next_u64());
     let parsed = Options::parse(call, end, keys.len(), how, for_what);
     let values = call.db.values(&keys);
-    // A key of another type is told before a wrong option, as in Redis.
+    // Type errors take precedence over option errors, as in Redis.
     let inputs = values.iter().map(|value| Input::of(*value)).collect::<Result<Vec<_>, _>>()?;
     let options = parsed?;
     if for_what == Use::Count {
@@ -251,8 +251,8 @@ fn combine(
     result
 }
 
-/// The members of all sets with their scores, in order. They are looked up by hash until all scores are known: a
-/// sorted set would move a member with each set that has it.
+/// Returns the union in score order. Scores accumulate in a hash map, since a sorted set would
+/// reposition a member on every update.
 fn unite(weighted: &[(Input<'_>, f64)], aggregate: Aggregate, seed: u64) -> Vec<(f64, Box<[u8]>)> {
     let mut scores: HashMap<Box<[u8]>, f64, FixedState> =
         HashMap::with_hasher(FixedState::with_seed(seed));

@@ -40,7 +40,7 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Takes `count` members, no more than there are, and writes them.
+/// Pops `count` members and writes them. `count` must not exceed the set's length.
 pub(super) fn take(
     call: &mut Call<'_>,
     key: &Key<'_>,
@@ -97,7 +97,7 @@ pub(super) fn parse_pop_many(
     Ok((index + 1..after, end, count))
 }
 
-/// Takes members out of the first of these keys that has any. False if none has.
+/// Pops from the first non-empty sorted set. Returns false if there is none.
 pub(super) fn pop_many_of(
     call: &mut Call<'_>,
     keys: Range<usize>,

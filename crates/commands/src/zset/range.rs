@@ -1,4 +1,4 @@
-//! Ranges by rank, by score, by text: read, counted, stored, removed.
+//! Commands that read, count, store or remove rank, score and lexicographic ranges.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::error::CmdError;
 use crate::list::range_of;
 use crate::zset::bounds::{drop_if, lex_bound, member, members_header, score_bound};
 
-/// By what a range is chosen.
+/// The kind of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -18,7 +18,7 @@ enum By {
     Lex,
 }
 
-/// What a command's name says already.
+/// Options implied by the command name.
 #[derive(Clone, Copy)]
 struct Form {
     by: Option<By>,
@@ -26,7 +26,7 @@ struct Form {
     stores: bool,
 }
 
-/// The ends of a range.
+/// The bounds of a range.
 #[derive(Clone, Copy)]
 enum Ends<'a> {
     Ranks(i64, i64),
@@ -34,7 +34,7 @@ enum Ends<'a> {
     Texts(LexBound<'a>, LexBound<'a>),
 }
 
-/// A range as its arguments say.
+/// A parsed range query.
 struct Query<'a> {
     ends: Ends<'a>,
     reverse: bool,
@@ -79,7 +79,7 @@ impl<'a> Query<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        // Backwards, the higher end is written first.
+        // In reverse order, the upper bound comes first.
         let swapped = reverse && by != By::Rank;
         let (low, high) = if swapped { (first + 1, first) } else { (first, first + 1) };
         let ends = Ends::parse(call, by, low, high)?;
@@ -89,14 +89,14 @@ impl<'a> Query<'a> {
     /// The ranks of the range within `set`, the limit taken into account.
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
         let ranks = match self.ends {
-            // Ranks have no limit: one of -1 is let pass and its offset does not count.
+            // Rank ranges have no `LIMIT`. A count of -1 is accepted, and its offset is ignored.
             Ends::Ranks(start, stop) => {
                 let (first, end) = range_of(start, stop, set.len());
                 return if self.reverse { set.len() - end..set.len() - first } else { first..end };
             }
             ends => ends.ranks(set),
         };
-        // A negative offset means nothing at all, a negative limit everything.
+        // A negative offset gives an empty result; a negative limit means no limit.
         let Ok(offset) = usize::try_from(self.offset) else { return 0..0 };
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
         if self.reverse {
@@ -210,8 +210,8 @@ fn ranks_to_log(ends: Ends<'_>, set: &SortedSet, ranks: &Range<usize>) -> Option
     Some(bounds.map(|rank| rank.to_string().into_bytes()))
 }
 
-/// Puts a result in the place of what the key held, or removes the key if the result is empty;
-/// replies its size.
+/// Overwrites `target` with the result, or deletes it if the result is empty. Replies with the
+/// size.
 pub(super) fn store(
     call: &mut Call<'_>,
     target: &slotward_keyspace::Key<'_>,

@@ -98,7 +98,7 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     match sample {
         Sample::Distinct(count) => {
             let len = set.len();
-            // By rank, so that what is drawn costs no copies of members.
+            // Sample ranks to avoid copying members.
             let draw = |random: u64| random.checked_rem(len as u64).map(|rank| rank as usize);
             let ranks = distinct(call.random, len, count, 0..len, draw);
             members_header(call.reply, ranks.len(), with_scores);

@@ -1,4 +1,4 @@
-//! Stories of the family that a row's script does not tell.
+//! Sorted set tests beyond the example scripts.
 
 use slotward_resp::Protocol;
 

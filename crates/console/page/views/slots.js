@@ -127,7 +127,7 @@ export class Slots {
     const submit = async (event) => {
       event.preventDefault();
       const begun = await move({ slots: this.#typed.replaceAll(/[\s–]+/g, (part) => (part.includes('–') ? '-' : '')), to }, {
-        title: `Move slots to ${shardName(to).toLowerCase()}`, action: 'Move them', done: 'The slots are on their way.',
+        title: `Move slots to ${shardName(to).toLowerCase()}`, action: 'Move them', done: 'The slots are being moved.',
       });
       if (begun) this.#chosen = null;
       refresh();
@@ -143,7 +143,7 @@ export class Slots {
             ${cluster.shards.map((shard) => html`<option value=${shard.id} .selected=${shard.id === to}>${shardName(shard.id)}</option>`)}</select></label>
           <button class="main">Move …</button>
         </div>
-        <p><button type="button" @click=${() => move({ rebalance: true }, { title: 'Give each shard its share', action: 'Rebalance', done: 'The slots are on their way.' })}>Rebalance …</button>
+        <p><button type="button" @click=${() => move({ rebalance: true }, { title: 'Give each shard its share', action: 'Rebalance', done: 'The slots are being moved.' })}>Rebalance …</button>
           <span class="muted">gives each shard the same number of slots.</span></p>
       </form>
       <p class="muted small-text">Which keys fill a slot or a prefix: see <a href=${link('memory')}>Memory</a>.</p>`;

@@ -1,4 +1,4 @@
-//! Walks over many keys: removing those of a pattern, and what takes the memory.
+//! Bulk key scans: delete by pattern, and memory usage by prefix.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,26 +12,26 @@ use crate::fault::{Fault, answer};
 use crate::json::bytes;
 use crate::visitor::Visitor;
 
-/// How often the page hears how far it is.
+/// Interval between progress events.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// After so long the page gets what is known, and asks again.
+/// Time budget per request. The page then gets partial results and requests more.
 const MEMORY_TIME: Duration = Duration::from_secs(1);
-/// So many groups are told at a time: the largest.
+/// Maximum number of groups per response, largest first.
 const GROUPS_MAX: usize = 500;
-/// Of each group so many keys are measured first, and then one of so many.
+/// The first keys of each group are all measured; after that, one in `MEASURED_EVERY`.
 const MEASURED_FIRST: u64 = 10;
 const MEASURED_EVERY: u64 = 20;
 
-/// Removes the keys of a pattern, or only counts them. Ends when nobody listens any more.
+/// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
 pub(super) async fn delete(asked: &Asked<'_>) -> Result<Response, Fault> {
     let wanted = Wanted::read(&asked.body)?;
     if asked.body["pattern"].is_null() {
-        return Err(Fault::Bad("'pattern' says which keys: * for all".to_owned()));
+        return Err(Fault::Bad("'pattern' is required: * for all".to_owned()));
     }
-    // Whoever forgets to say it removes nothing.
+    // Default to a dry run.
     let only_counts = asked.body["dryRun"] != false;
     if !only_counts && asked.visitor.session.is_read_only() {
-        return Err(Fault::ReadOnly("this session only reads".to_owned()));
+        return Err(Fault::ReadOnly("this session is read-only".to_owned()));
     }
     let visitor = asked.visitor.clone();
     let total = super::command::whole_size(&visitor).await?;
@@ -62,7 +62,7 @@ impl Walk {
     async fn run(mut self, events: &Events) -> Result<Json, Fault> {
         let (mut cursor, mut told_at) = (Some(Cursor::start()), Instant::now());
         while let Some(at) = cursor.take() {
-            // A master that is gone ends it: else it would seem that all is removed.
+            // Abort if a master is unreachable, or the deletion would appear complete.
             let step = self.wanted.step(&self.visitor, &at, STEP).await.map_err(|it| it.0)?;
             let Some(step) = step else { break };
             self.scanned = (self.scanned + STEP).min(self.total);
@@ -107,24 +107,24 @@ impl Walk {
     }
 }
 
-/// Keys whose names begin alike.
+/// Keys with a common prefix.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Group {
     keys: u64,
-    /// So many of them were measured,
+    /// Number of keys measured.
     measured: u64,
-    /// and take so much together.
+    /// Total size of the measured keys.
     bytes: u64,
 }
 
 impl Group {
-    /// What all of them take, by those that were measured.
+    /// The group's total size, extrapolated from the measured keys.
     fn whole(&self) -> u64 {
         (u128::from(self.bytes) * u128::from(self.keys) / u128::from(self.measured.max(1))) as u64
     }
 }
 
-/// Tells which beginnings of names take how much memory. Looks at a part of the keys, and tells from where to go on.
+/// Returns memory usage by key prefix for part of the keyspace, with a cursor to continue from.
 pub(super) async fn memory(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (visitor, request) = (&asked.visitor, asked.request);
     let prefix = request.asked("prefix").unwrap_or_default().as_bytes();
@@ -133,7 +133,7 @@ pub(super) async fn memory(asked: &Asked<'_>) -> Result<Response, Fault> {
     let mut cursor = match request.asked("cursor").filter(|text| !text.is_empty()) {
         None => Some(Cursor::start()),
         Some(text) => Some(Cursor::read(text).ok_or_else(|| {
-            Fault::Bad("'cursor' has to be what the last answer said".to_owned())
+            Fault::Bad("'cursor' must come from the previous response".to_owned())
         })?),
     };
     let (begun, mut scanned) = (Instant::now(), 0);
@@ -166,7 +166,8 @@ pub(super) async fn memory(asked: &Asked<'_>) -> Result<Response, Fault> {
     }))))
 }
 
-/// The beginning of a name up to the next separator. Keys without one belong to what they are below.
+/// Returns a key's prefix up to the next separator. Keys without one are grouped under the parent
+/// prefix.
 fn group_of(key: &[u8], skipped: usize, separator: &str) -> Vec<u8> {
     let rest = key.get(skipped..).unwrap_or_default();
     let at = rest.windows(separator.len()).position(|part| part == separator.as_bytes());
@@ -192,7 +193,7 @@ async fn measure(
     if measured.is_empty() {
         return Ok(());
     }
-    // Without the first a replica in a cluster sends us to its master.
+    // Without `READONLY`, a cluster replica redirects to its master.
     let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
     commands.extend(measured.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
     let replies = visitor.pipeline(&step.node.address, &commands).await?;

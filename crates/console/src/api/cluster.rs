@@ -1,4 +1,4 @@
-//! The whole cluster: what sentinels and nodes know of each other, and what each node says of itself.
+//! The cluster overview: topology and per-node `INFO`.
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
@@ -11,7 +11,7 @@ use crate::info::Info;
 use crate::live::pairs;
 use crate::visitor::{Answers, Visitor};
 
-/// Tells all of it.
+/// Returns the overview.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     let cluster = asked.visitor.cluster().await?;
     let told = asked.visitor.of_each(cluster.nodes.clone(), ask).await;
@@ -21,7 +21,7 @@ pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&document(&cluster, &infos, &moves)))
 }
 
-/// What a node says of itself, and of slots on their way.
+/// Fetches a node's `INFO` and, from a master, its slot moves.
 async fn ask(visitor: Visitor, node: Node) -> Result<(Info, Value), Fault> {
     let commands: [Vec<&[u8]>; 2] = [vec![b"INFO"], vec![b"CLUSTER", b"GETSLOTMIGRATIONS"]];
     let count = if node.is_master { 2 } else { 1 };
@@ -30,13 +30,13 @@ async fn ask(visitor: Visitor, node: Node) -> Result<(Info, Value), Fault> {
         Some(Value::Error(text)) => Err(Fault::of_reply(text)),
         info => {
             let info = info.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
-            // Many servers know nothing of moves; then that is an error, and empty.
+            // Servers without slot moves return an error, which counts as no moves.
             Ok((Info(info), told.next().unwrap_or(Value::Null)))
         }
     }
 }
 
-/// The slots that a master gives away now, of the reply to `CLUSTER GETSLOTMIGRATIONS`.
+/// Parses a master's running outgoing moves from `CLUSTER GETSLOTMIGRATIONS`.
 fn moves(cluster: &Cluster, told: &Value) -> Vec<Json> {
     let of_one = |entry: &Value| {
         let fields = pairs(entry);
@@ -141,7 +141,7 @@ fn node(node: &Node, info: &Result<Info, Fault>, all: &Answers<Info>) -> Json {
     known(document)
 }
 
-/// How much a replica lacks, where no sentinel tells it.
+/// Computes a replica's lag if no sentinel reports it.
 fn lag(node: &Node, info: &Info, all: &Answers<Info>) -> Option<u64> {
     let master = all.iter().find(|(one, _)| one.is_master && one.shard == node.shard)?;
     let end = master.1.as_ref().ok()?.number("master_repl_offset")?;

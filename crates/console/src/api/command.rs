@@ -1,4 +1,4 @@
-//! One command, as somebody types it or a button sends it.
+//! Runs a single command, typed by the user or sent by a button.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ use crate::json::{bytes, reply, to_bytes};
 use crate::link::Address;
 use crate::visitor::Visitor;
 
-/// How often a command is sent on to the node that has its slot now.
+/// Maximum number of redirects per command.
 const REDIRECTIONS_MAX: usize = 5;
 
-/// How long it counts how many keys there were.
+/// TTL of the cached key count.
 const SIZE_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// What was typed, and what it would do.
+/// A command and its classification.
 struct Command {
     arguments: Vec<Vec<u8>>,
     verdict: Verdict,
@@ -42,7 +42,7 @@ impl Command {
         Ok(Command { arguments, verdict })
     }
 
-    /// Its keys, if need be as a node finds them.
+    /// Returns its keys, using `COMMAND GETKEYS` if necessary.
     async fn keys(&self, visitor: &Visitor) -> Result<Vec<Vec<u8>>, Fault> {
         if !self.verdict.row.has_movable_keys {
             return Ok(self.verdict.row.keys(&self.arguments).into_iter().cloned().collect());
@@ -51,18 +51,18 @@ impl Command {
         let words = words.into_iter().chain(self.arguments.iter().map(Vec::as_slice));
         let address = visitor.greet().await?;
         let reply = visitor.reply(&address, &words.collect::<Vec<_>>()).await?;
-        // An error says that there are none, or that the command is wrong; then its reply says so again.
+        // An error means no keys or an invalid command, which running it reports again.
         let keys = reply.as_array().unwrap_or_default();
         Ok(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect())
     }
 }
 
-/// Sends a command and tells the reply.
+/// Runs a command and returns its reply.
 pub(super) async fn run(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (visitor, command) = (&asked.visitor, Command::read(asked).await?);
     if command.verdict.changes && visitor.session.is_read_only() {
         let name = command.verdict.name.to_uppercase().replace('|', " ");
-        let why = format!("{name} may change something, and this session only reads");
+        let why = format!("{name} may modify state, and this session is read-only");
         return Err(Fault::ReadOnly(why));
     }
     let is_dangerous = command.verdict.changes && command.verdict.row.is_dangerous;
@@ -83,17 +83,17 @@ pub(super) async fn run(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&json!({"reply": reply(&told), "node": node.id, "ms": ms})))
 }
 
-/// Where the key is; for commands without one a master that is there.
+/// Returns the key's owner or, without a key, any online node, preferring masters.
 fn somewhere<'c>(cluster: &'c Cluster, key: Option<&Vec<u8>>) -> Result<&'c Node, Fault> {
     if let Some(key) = key {
         return cluster.owner(key);
     }
     let mut nodes = cluster.masters().chain(&cluster.nodes);
     let node = nodes.find(|node| node.is_online);
-    node.ok_or_else(|| Fault::Node("no node is there".to_owned()))
+    node.ok_or_else(|| Fault::Node("no node is online".to_owned()))
 }
 
-/// Sends it, and sends it on if the slot has another owner, unless this node is meant.
+/// Sends the command, following redirects unless the node was chosen explicitly.
 async fn send(
     visitor: &Visitor,
     command: &Command,
@@ -108,7 +108,7 @@ async fn send(
         if asking {
             link.ask(&["ASKING"]).await.map_err(silent)?;
         } else if is_meant && !node.is_master {
-            // Else a replica in a cluster reads nothing, and sends us to its master.
+            // Otherwise a cluster replica redirects reads to its master.
             link.ask(&["READONLY"]).await.map_err(silent)?;
         }
         let told = link.ask(&command.arguments).await.map_err(silent)?;
@@ -120,7 +120,7 @@ async fn send(
         };
         asking = word == "ASK";
         if !asking {
-            // What was known is not true any more.
+            // The cached topology is stale.
             visitor.cluster_now().await?;
         } else {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -129,10 +129,10 @@ async fn send(
         let Some(next) = cluster.node_at(&address) else { return Ok((node, told)) };
         node = next.clone();
     }
-    Err(Fault::Node("the key's slot is on its way: try again".to_owned()))
+    Err(Fault::Node("the key's slot is being moved: try again".to_owned()))
 }
 
-/// `MOVED 5 HOST:PORT`, and the same with `ASK`.
+/// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
 fn redirection(reply: &Value) -> Option<(&str, Address)> {
     let Value::Error(text) = reply else { return None };
     let mut words = text.split(' ');
@@ -140,7 +140,7 @@ fn redirection(reply: &Value) -> Option<(&str, Address)> {
     Some((word, Address::parse(words.nth(1)?)?))
 }
 
-/// Tells what a command would do, and does nothing.
+/// Describes what a command would do, without running it.
 pub(super) async fn explain(asked: &Asked<'_>) -> Result<Response, Fault> {
     let command = Command::read(asked).await?;
     if !command.verdict.is_known {
@@ -160,7 +160,7 @@ async fn explanation(visitor: &Visitor, command: &Command) -> Result<Json, Fault
     }))
 }
 
-/// The keys of a command, and what it would do with them.
+/// Returns a command's keys and a description of its effect.
 async fn sentence(visitor: &Visitor, command: &Command) -> Result<(Vec<Vec<u8>>, String), Fault> {
     let (keys, verdict) = (command.keys(visitor).await?, &command.verdict);
     let name = verdict.name.to_uppercase().replace('|', " ");
@@ -187,7 +187,7 @@ async fn sentence(visitor: &Visitor, command: &Command) -> Result<(Vec<Vec<u8>>,
     Ok((keys, what))
 }
 
-/// How many of these keys there are.
+/// Counts the keys that exist.
 async fn existing(visitor: &Visitor, keys: &[Vec<u8>]) -> Result<u64, Fault> {
     let mut count = 0;
     // They are in one slot, or the command fails.
@@ -199,7 +199,7 @@ async fn existing(visitor: &Visitor, keys: &[Vec<u8>]) -> Result<u64, Fault> {
     Ok(count)
 }
 
-/// Keys on all masters that answer, as of a moment ago.
+/// Returns the total key count of all reachable masters, briefly cached.
 pub(super) async fn whole_size(visitor: &Visitor) -> Result<u64, Fault> {
     let mut known = visitor.session.size.lock().await;
     if let Some((_, size)) = known.filter(|(at, _)| at.elapsed() < SIZE_AGE_MAX) {

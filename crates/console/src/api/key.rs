@@ -1,4 +1,5 @@
-//! One key: what it is, and a page of what it holds. A page costs what it shows, however large the value is.
+//! One key: its metadata and a page of its value. A page's cost does not depend on the size of the
+//! value.
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
@@ -11,14 +12,14 @@ use crate::visitor::Visitor;
 
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 1000;
-/// Of a long string so much is shown at a time.
+/// Page size for strings.
 const STRING_BYTES: usize = 64 << 10;
 
-/// How a type is shown.
+/// Display rules for a data type.
 struct Kind {
-    /// As `TYPE` calls it.
+    /// The name returned by `TYPE`.
     name: &'static str,
-    /// The command that tells how many elements there are.
+    /// The command that returns the element count, or the summary.
     length: &'static str,
     page: Page,
 }
@@ -30,12 +31,12 @@ enum Page {
     List,
     /// By rank.
     Sorted,
-    /// By a cursor of its own.
+    /// By scan cursor.
     Set,
     Hash,
     Stream,
     Json,
-    /// What this command says of it.
+    /// The reply of the type's info command.
     Summary,
 }
 
@@ -57,13 +58,13 @@ const KINDS: &[Kind] = &[
     Kind { name: "TDIS-TYPE", length: "TDIGEST.INFO", page: Page::Summary },
 ];
 
-/// What a page shows, and where the next begins.
+/// A page of a value and the cursor of the next.
 struct Shown {
     value: Json,
     next: Option<String>,
 }
 
-/// Tells what a key is and holds.
+/// Returns a key's metadata and a page of its value.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (visitor, key) = (&asked.visitor, asked.bytes("key")?);
     let about: [Vec<&[u8]>; 4] = [
@@ -159,7 +160,7 @@ impl Reader<'_> {
                 let words = [scan, key, cursor.as_bytes(), b"COUNT", count.as_bytes()];
                 let told = self.ask(&words).await?;
                 let Some([next, items]) = told.as_array() else {
-                    return Err(Fault::Node("the reply makes no sense".to_owned()));
+                    return Err(Fault::Node("unexpected reply".to_owned()));
                 };
                 let value = match is_hash {
                     true => self.fields(items).await?,
@@ -184,21 +185,21 @@ impl Reader<'_> {
         }
     }
 
-    /// A page of elements that have places. If it is full there may be more.
+    /// Builds a page of indexed elements. A full page may be followed by more.
     fn by_index(&self, start: usize, items: impl Iterator<Item = Json>) -> Shown {
         let items: Vec<Json> = items.collect();
         let next = (items.len() == self.count).then(|| (start + items.len()).to_string());
         Shown { value: items.into(), next }
     }
 
-    /// Fields with their values, and when each of them ends.
+    /// Returns hash fields with their values and TTLs.
     async fn fields(&self, items: &Value) -> Result<Json, Fault> {
         let pairs = items.as_array().unwrap_or_default().chunks_exact(2);
         let names: Vec<&[u8]> = pairs.clone().filter_map(|pair| pair[0].as_bytes()).collect();
         let number = names.len().to_string();
         let mut words = vec![&b"HPTTL"[..], self.key, b"FIELDS", number.as_bytes()];
         words.extend(names);
-        // Older servers have no such ends.
+        // Older servers have no field TTLs.
         let ends = match words.len() {
             4 => Value::Null,
             _ => self.ask(&words).await.unwrap_or(Value::Null),
@@ -210,7 +211,7 @@ impl Reader<'_> {
     }
 }
 
-/// Members with their scores: pairs, or one after the other in older versions of the protocol.
+/// Members with their scores: nested pairs in RESP3, a flat array in RESP2.
 fn pairs(told: &Value) -> Vec<Json> {
     let items = told.as_array().unwrap_or_default();
     if items.first().is_some_and(|item| item.as_array().is_some()) {

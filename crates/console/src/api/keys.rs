@@ -1,5 +1,5 @@
-//! The keys of the whole cluster, page by page. Each page costs the nodes a few steps of `SCAN`. Types and ends are
-//! asked for apart, and only of the keys that somebody sees.
+//! Paginated key listing across the cluster. Each page costs a few `SCAN` calls. Types and TTLs are
+//! fetched separately, and only for visible keys.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,32 +17,32 @@ use crate::visitor::Visitor;
 
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 1000;
-/// A page is answered after so long, even if few keys fit the pattern: the next goes on from there.
+/// Time budget per page, even if few keys match. The next page continues from there.
 const PAGE_TIME: Duration = Duration::from_millis(200);
-/// So many keys are looked at in one step.
+/// `COUNT` of one `SCAN` call.
 pub(super) const STEP: u64 = 1000;
 
-/// How far a walk over all masters has come.
+/// The position of a scan across all masters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The first slot of the shard that is walked through.
+    /// The first slot of the current shard.
     from: u16,
-    /// What its master has said.
+    /// The node's `SCAN` cursor.
     scan: String,
-    /// Who that was: others know nothing of it.
+    /// The node that issued that cursor, which is not valid on any other.
     master: String,
 }
 
-/// Which keys are wanted.
+/// The keys to scan for.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wanted {
     pub(super) pattern: Option<Vec<u8>>,
     pub(super) kind: Option<String>,
-    /// Whether replicas are asked, where there are some: they have the time.
+    /// Whether to scan replicas where available, to spare the masters.
     pub(super) on_replicas: bool,
 }
 
-/// A step of the walk.
+/// The result of one `SCAN` call.
 pub(super) struct Step {
     pub(super) node: Node,
     pub(super) keys: Vec<Vec<u8>>,
@@ -67,7 +67,7 @@ impl Cursor {
         format!("{} {} {}", self.from, self.scan, self.master)
     }
 
-    /// The master to go on with, and from where.
+    /// Returns the node to continue on, its shard's first slot and the `SCAN` cursor.
     fn place<'c>(&self, cluster: &'c Cluster, on_replicas: bool) -> Option<(&'c Node, u16, &str)> {
         let first = |slots: &[(u16, u16)]| slots.first().map(|(first, _)| *first);
         let mut shards = cluster.shards.iter();
@@ -99,7 +99,7 @@ impl Wanted {
         Ok(Wanted { pattern, kind, on_replicas: false })
     }
 
-    /// Keys whose names begin so, as replicas know them.
+    /// Matches keys with this prefix, scanning replicas.
     pub(super) fn beginning(prefix: &[u8]) -> Wanted {
         let mut pattern = Vec::new();
         for byte in prefix {
@@ -112,7 +112,7 @@ impl Wanted {
         Wanted { pattern, kind: None, on_replicas: true }
     }
 
-    /// Looks at about so many keys. None if nobody has the slots from here on.
+    /// Scans about `count` keys. Returns `None` if no shard owns the remaining slots.
     pub(super) async fn step(
         &self,
         visitor: &Visitor,
@@ -134,7 +134,7 @@ impl Wanted {
         let after = || Cursor::after(&cluster, from);
         let reply = visitor.ask(node, &words).await.map_err(|fault| (fault, after()))?;
         let Some([next, keys]) = reply.as_array() else {
-            return Err((Fault::Node("the reply to SCAN makes no sense".to_owned()), after()));
+            return Err((Fault::Node("unexpected reply to SCAN".to_owned()), after()));
         };
         let keys = keys.as_array().unwrap_or_default().iter();
         let next = match next.as_str() {
@@ -146,7 +146,7 @@ impl Wanted {
     }
 }
 
-/// Tells the next keys.
+/// Returns the next page of keys.
 pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (visitor, body) = (&asked.visitor, &asked.body);
     let (wanted, count) = (Wanted::read(body)?, asked.count("count", COUNT_DEFAULT, COUNT_MAX));
@@ -154,14 +154,14 @@ pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
         match &body["cursor"] {
             Json::Null => Some(Cursor::start()),
             told => Some(told.as_str().and_then(Cursor::read).ok_or_else(|| {
-                Fault::Bad("'cursor' has to be what the last page said".to_owned())
+                Fault::Bad("'cursor' must come from the previous page".to_owned())
             })?),
         };
     let with_sizes = body["sizes"] == true;
     let (begun, mut keys, mut missing) = (Instant::now(), Vec::new(), Vec::new());
     let mut scanned = 0;
     while let Some(at) = cursor.take() {
-        // Without a pattern all that is looked at is shown.
+        // Without a filter, every scanned key is returned.
         let is_all = wanted.pattern.is_none() && wanted.kind.is_none();
         let looked_at = if is_all { (count - keys.len()) as u64 } else { STEP };
         match wanted.step(visitor, &at, looked_at).await {
@@ -193,7 +193,7 @@ pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&document))
 }
 
-/// Tells what the list shows of the keys that are on the screen. Those that are gone are left out.
+/// Returns the metadata of the visible keys, omitting keys that no longer exist.
 pub(super) async fn facts(asked: &Asked<'_>) -> Result<Response, Fault> {
     let names = asked.body["names"].as_array().filter(|names| names.len() <= COUNT_MAX as usize);
     let names: Option<Vec<_>> = names.and_then(|names| names.iter().map(to_bytes).collect());
@@ -206,13 +206,13 @@ pub(super) async fn facts(asked: &Asked<'_>) -> Result<Response, Fault> {
     }
     let mut keys = Vec::new();
     for (node, names) in of_node.values() {
-        // A node that does not answer takes nothing from the others' keys.
+        // An unreachable node does not affect the other nodes' keys.
         keys.extend(describe(&asked.visitor, node, names, false).await.unwrap_or_default());
     }
     Ok(answer(&json!({"keys": keys})))
 }
 
-/// Type and end of each key, and perhaps its size.
+/// Returns each key's type, TTL and optionally size.
 async fn describe(
     visitor: &Visitor,
     node: &Node,

@@ -1,4 +1,4 @@
-//! What commands there are, for completion and help.
+//! Command documentation, for completion and help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use crate::commands::Commands;
 use crate::fault::Fault;
 use crate::live::pairs;
 
-/// Arguments within arguments are shown so deep.
+/// Maximum nesting depth of displayed arguments.
 const DEPTH_MAX: usize = 8;
 
-/// Tells all commands. They are the same for all, so they are asked for once.
+/// Returns the documentation of all commands. It is the same for all sessions, so it is fetched
+/// once.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     let table = asked.visitor.commands().await?;
     let mut known = asked.visitor.console.manual.lock().await;
     if known.is_none() {
         let address = asked.visitor.greet().await?;
         match asked.visitor.reply(&address, &["COMMAND", "DOCS"]).await? {
-            // Before Redis 7 there was none: then there are names without help.
+            // `COMMAND DOCS` needs Redis 7. Older servers get no help texts.
             Value::Error(text) if !text.starts_with("NOPERM") => {
                 return Ok(crate::fault::answer(&json!({})));
             }
@@ -64,7 +65,7 @@ fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String
     all.insert(name, entry);
 }
 
-/// Arguments as manuals write them: `key [EX seconds | PX ms] [member ...]`.
+/// Formats an argument synopsis: `key [EX seconds | PX ms] [member ...]`.
 fn syntax(arguments: &Value, between: &str, depth: usize) -> String {
     let arguments = arguments.as_array().unwrap_or_default();
     arguments.iter().map(|one| argument(one, depth)).collect::<Vec<_>>().join(between)

@@ -1,4 +1,4 @@
-//! What the page asks for: a table of names, and one file for each kind of thing.
+//! The console's HTTP API: the endpoint table, with one module per resource.
 
 mod bulk;
 mod cluster;
@@ -24,22 +24,22 @@ use crate::fault::Fault;
 use crate::guard;
 use crate::visitor::Visitor;
 
-/// A value that is written travels in a body.
+/// Maximum request body size. Bodies carry the values to write.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// What is asked for, and by whom.
+/// A request and its user's client.
 struct Asked<'r> {
     visitor: Visitor,
     request: &'r Request,
-    /// Null if there is none.
+    /// The JSON body, or null if there is none.
     body: Json,
 }
 
 type CallFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Fault>> + Send + 'a>>;
 
-/// Something that can be asked for.
+/// An API endpoint.
 struct Call {
-    /// What stands behind `api/`.
+    /// The path after `api/`.
     name: &'static str,
     method: Method,
     answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>,
@@ -53,7 +53,7 @@ const fn post(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> CallFutur
     Call { name, method: Method::POST, answer }
 }
 
-/// All of them, but for logging in.
+/// All endpoints except those for login.
 const CALLS: &[Call] = &[
     get("session", |asked| Box::pin(session::show(asked))),
     post("session", |asked| Box::pin(session::change(asked))),
@@ -80,7 +80,7 @@ const CALLS: &[Call] = &[
     get("subscribe", |asked| Box::pin(streams::subscribe(asked))),
 ];
 
-/// Answers a request for `api/NAME`.
+/// Handles a request for `api/NAME`.
 pub(crate) async fn answer(
     console: &Arc<Shared>,
     request: &Request,
@@ -96,7 +96,8 @@ pub(crate) async fn answer(
     let method = if request.method == Method::HEAD { &Method::GET } else { &request.method };
     let call = CALLS.iter().find(|call| call.name == name && call.method == *method);
     let call = call.ok_or_else(|| Fault::Absent(format!("there is no {method} api/{name}")))?;
-    // Before the body is read: nothing of strangers is kept.
+    // Authenticate before reading the body, so that nothing is buffered for unauthenticated
+    // clients.
     let Some(session) = console.session(request) else {
         if (name, method) == ("session", &Method::GET) {
             return Ok(crate::fault::answer(&session::nobody()));
@@ -123,16 +124,16 @@ async fn read(request: &Request, bytes_max: usize) -> Result<Json, Fault> {
         return Ok(Json::Null);
     }
     serde_json::from_slice(&body)
-        .map_err(|error| Fault::Bad(format!("the body is no JSON: {error}")))
+        .map_err(|error| Fault::Bad(format!("the body is not valid JSON: {error}")))
 }
 
 impl Asked<'_> {
-    /// A field of the body that is a number, within limits.
+    /// A numeric body field, clamped to `1..=max`.
     fn count(&self, name: &str, default: u64, max: u64) -> usize {
         self.body[name].as_u64().unwrap_or(default).clamp(1, max) as usize
     }
 
-    /// The node that the query names; without one a master that is there.
+    /// The node given in the query, or else any online master.
     async fn node(&self) -> Result<Node, Fault> {
         let cluster = self.visitor.cluster().await?;
         let node = match self.request.asked("node").filter(|id| !id.is_empty()) {
@@ -142,14 +143,14 @@ impl Asked<'_> {
         node.cloned().ok_or_else(|| Fault::Absent("there is no such node".to_owned()))
     }
 
-    /// A field of the body that is bytes.
+    /// A binary body field.
     fn bytes(&self, name: &str) -> Result<Vec<u8>, Fault> {
         let bytes = crate::json::to_bytes(&self.body[name]);
         bytes.ok_or_else(|| Fault::Bad(format!("'{name}' has to be a string, or bytes as base64")))
     }
 }
 
-/// A document without the fields that nobody knows.
+/// Removes a document's null fields.
 pub(crate) fn known(mut document: Json) -> Json {
     if let Json::Object(fields) = &mut document {
         fields.retain(|_, value| !value.is_null());

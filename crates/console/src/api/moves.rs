@@ -1,5 +1,4 @@
-//! Slots that go to another shard, and replicas that take over. The cluster carries it out, by the commands that
-//! `slotward cluster` sends, too.
+//! Slot moves and manual failovers, using the same commands as `slotward cluster`.
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
@@ -13,12 +12,12 @@ use crate::cluster::{Cluster, Mode, Shard};
 use crate::fault::{Fault, answer};
 use crate::visitor::Visitor;
 
-/// Begins a change, or says what it would do.
+/// Starts a change, or describes it if it is not confirmed.
 pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (visitor, body) = (&asked.visitor, &asked.body);
     let is_confirmed = body["confirm"] == true;
     if is_confirmed && visitor.session.is_read_only() {
-        return Err(Fault::ReadOnly("this session only reads".to_owned()));
+        return Err(Fault::ReadOnly("this session is read-only".to_owned()));
     }
     let cluster = visitor.cluster_now().await?;
     if let Some(id) = body["failover"].as_str() {
@@ -30,15 +29,22 @@ pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
     let steps = match (&body["rebalance"], body["to"].as_str()) {
         (Json::Bool(true), _) => balance(&cluster.shards),
         (_, Some(to)) => gather(&cluster.shards, &slots(&body["slots"])?, to)?,
-        _ => return Err(Fault::Bad("say slots and to, or rebalance, or failover".to_owned())),
+        _ => {
+            return Err(Fault::Bad(
+                "specify 'slots' and 'to', or 'rebalance', or 'failover'".to_owned(),
+            ));
+        }
     };
     if !is_confirmed {
         let count: usize = steps.iter().map(|step| step.slots.len()).sum();
         let what = match count {
-            0 => "Nothing is to be done.".to_owned(),
-            1 => "1 slot goes to another shard, with its keys. Clients go on working.".to_owned(),
+            0 => "Nothing to do.".to_owned(),
+            1 => "1 slot moves to another shard, with its keys. Clients are not interrupted."
+                .to_owned(),
             _ => {
-                format!("{count} slots go to other shards, with their keys. Clients go on working.")
+                format!(
+                    "{count} slots move to other shards, with their keys. Clients are not interrupted."
+                )
             }
         };
         let steps: Vec<String> = steps.iter().map(describe).collect();
@@ -47,8 +53,7 @@ pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
     for step in &steps {
         carry_out(visitor, &cluster, step).await?;
     }
-    let reply =
-        if steps.is_empty() { "Nothing was to be done." } else { "The slots are on their way." };
+    let reply = if steps.is_empty() { "Nothing to do." } else { "The slots are being moved." };
     Ok(answer(&json!({"reply": reply})))
 }
 
@@ -58,7 +63,7 @@ fn describe(step: &Transfer) -> String {
     format!("{} gives {count} {plural} to {}", step.from, step.to)
 }
 
-/// Has a replica take over from its master.
+/// Fails over to a replica.
 async fn take_over(
     visitor: &Visitor,
     cluster: &Cluster,
@@ -67,12 +72,12 @@ async fn take_over(
 ) -> Result<Response, Fault> {
     let node = cluster.node(id).ok_or_else(|| Fault::Absent(format!("there is no node {id}")))?;
     if node.is_master {
-        return Err(Fault::Bad("it is a master already: name one of its replicas".to_owned()));
+        return Err(Fault::Bad("it is a master already: choose one of its replicas".to_owned()));
     }
     if !is_confirmed {
         let how = match is_forced {
-            false => "Both agree on the moment, so nothing is lost; clients wait shortly.",
-            true => "Its master is not asked: what it has not sent yet may be lost.",
+            false => "The handover is coordinated, so nothing is lost; clients pause briefly.",
+            true => "Its master is not consulted: unreplicated writes may be lost.",
         };
         let what = format!("{} takes over from its master. {how}", node.address);
         return Ok(answer(&json!({"what": what})));
@@ -81,9 +86,11 @@ async fn take_over(
         let words = ["CLUSTER", "FAILOVER", "FORCE"];
         visitor.ask(node, &words[..if is_forced { 3 } else { 2 }]).await?;
     } else {
-        // In a group the master hands over. Without it only sentinels may decide.
+        // In a group, the master coordinates the failover. Only the sentinels can fail over without
+        // it.
         let master = cluster.masters().next().filter(|_| !is_forced);
-        let why = "only the sentinels of a group can do without its master: SENTINEL FAILOVER";
+        let why =
+            "only the sentinels of a group can fail over without its master: SENTINEL FAILOVER";
         let master = master.ok_or_else(|| Fault::Bad(why.to_owned()))?;
         let (host, port) = (&node.address.host, node.address.port.to_string());
         visitor.ask(master, &["FAILOVER", "TO", host, &port]).await?;
@@ -109,13 +116,13 @@ async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Transfer) -> Res
     if !text.to_lowercase().contains("unknown subcommand") {
         return Err(Fault::of_reply(text));
     }
-    // Redis has another name for it, from version 8.4 on.
+    // Redis 8.4 and later use a different command.
     let words: Vec<&str> =
         ["CLUSTER", "MIGRATION", "IMPORT"].into_iter().chain(numbers()).collect();
     visitor.ask(to, &words).await.map(drop)
 }
 
-/// Reads `0-99,200`.
+/// Parses `0-99,200`.
 fn slots(told: &Json) -> Result<Vec<u16>, Fault> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -135,7 +142,7 @@ fn numbers(shard: &Shard) -> impl DoubleEndedIterator<Item = u16> {
     shard.slots.iter().flat_map(|(first, last)| *first..=*last)
 }
 
-/// These slots go to one shard, whoever has them.
+/// Plans moving these slots to one shard from their current owners.
 fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, Fault> {
     if !shards.iter().any(|shard| shard.id == to) {
         return Err(Fault::Absent(format!("there is no shard {to}")));
@@ -149,7 +156,7 @@ fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, Fa
     Ok(steps.filter(|step| !step.slots.is_empty()).collect())
 }
 
-/// Every shard gets the same number of slots, and as few as possible move.
+/// Plans an even slot distribution with as few moves as possible.
 fn balance(shards: &[Shard]) -> Vec<Transfer> {
     let owner = |shard: &Shard| Owner {
         address: shard.id.clone(),

@@ -1,4 +1,4 @@
-//! What nodes keep about themselves: slow commands, hot keys, clients, settings, users, and what has happened.
+//! Per-node data: slow log, hot keys, clients, settings, users, and the cluster history.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,14 +13,14 @@ use crate::json::{bytes, reply};
 use crate::live::pairs;
 use crate::visitor::{Answers, Visitor};
 
-/// So many slow commands are shown, and of clients so many.
+/// Maximum numbers of slow log entries and clients returned.
 const SLOW_MAX: usize = 500;
 const CLIENTS_MAX: usize = 1000;
 
 /// The slow commands of all nodes, the newest first.
 pub(super) async fn slow_log(asked: &Asked<'_>) -> Result<Response, Fault> {
     let nodes = asked.visitor.cluster().await?.nodes.clone();
-    // With many nodes each tells fewer: arguments may be long.
+    // Fetch fewer entries per node in large clusters: arguments may be long.
     let each = (4 * SLOW_MAX / nodes.len().max(1)).clamp(20, SLOW_MAX).to_string();
     let ask = |visitor: Visitor, node: Node| {
         let each = each.clone();
@@ -51,7 +51,7 @@ fn slow(node: &Node, entry: &Value) -> Option<Json> {
     })))
 }
 
-/// The nodes that did not answer, and why; null if all did.
+/// The nodes that failed to reply, with their errors; null if all replied.
 pub(super) fn missing<T>(told: &Answers<T>) -> Json {
     let silent = told.iter().filter_map(|(node, told)| Some((node, told.as_ref().err()?)));
     let silent = silent.map(|(node, fault)| json!({"node": node.id, "error": fault.text()}));
@@ -59,7 +59,7 @@ pub(super) fn missing<T>(told: &Answers<T>) -> Json {
     if silent.is_empty() { Json::Null } else { silent.into() }
 }
 
-/// The keys that cost most, as far as masters look for them (`HOTKEYS START`).
+/// Returns the hot keys of the masters that track them (`HOTKEYS START`).
 pub(super) async fn hot_keys(asked: &Asked<'_>) -> Result<Response, Fault> {
     let masters = asked.visitor.cluster().await?.masters().cloned().collect();
     let ask =
@@ -68,7 +68,7 @@ pub(super) async fn hot_keys(asked: &Asked<'_>) -> Result<Response, Fault> {
     let (mut keys, mut is_tracking) = (Vec::new(), false);
     for (node, told) in &told {
         let Ok(told) = told else { continue };
-        // Some tell a list of such maps, one for each node.
+        // Some servers return a list with one map per node.
         let fields = match told.as_array() {
             Some([inner @ (Value::Map(_) | Value::Array(_))]) => pairs(inner),
             _ => pairs(told),
@@ -93,7 +93,7 @@ pub(super) async fn hot_keys(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&known(document)))
 }
 
-/// Who is connected to a node.
+/// Returns a node's clients.
 pub(super) async fn clients(asked: &Asked<'_>) -> Result<Response, Fault> {
     let told = asked.visitor.ask(&asked.node().await?, &["CLIENT", "LIST"]).await?;
     let text = String::from_utf8_lossy(told.as_bytes().unwrap_or_default()).into_owned();
@@ -108,7 +108,7 @@ fn client(line: &str) -> Json {
     Json::Object(pairs.map(|(name, text)| (name.to_owned(), value(text))).collect::<Map<_, _>>())
 }
 
-/// A node's settings. Passwords are not among what is shown.
+/// Returns a node's settings, with secrets redacted.
 pub(super) async fn settings(asked: &Asked<'_>) -> Result<Response, Fault> {
     let told = asked.visitor.ask(&asked.node().await?, &["CONFIG", "GET", "*"]).await?;
     let entries = pairs(&told).into_iter().map(|(name, value)| {
@@ -119,7 +119,7 @@ pub(super) async fn settings(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&json!({"entries": entries.collect::<Vec<_>>()})))
 }
 
-/// A node's users with their rules. Of passwords not even the digests are shown.
+/// Returns a node's users and their rules, with password digests redacted.
 pub(super) async fn users(asked: &Asked<'_>) -> Result<Response, Fault> {
     let told = asked.visitor.ask(&asked.node().await?, &["ACL", "LIST"]).await?;
     let lines = told.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
@@ -132,7 +132,7 @@ fn without_digests(rules: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// What has happened, where nodes or sentinels keep a history.
+/// Returns the cluster history, if the nodes or sentinels keep one.
 pub(super) async fn history(asked: &Asked<'_>) -> Result<Response, Fault> {
     let since = asked.request.asked("since").filter(|text| text.parse::<u64>().is_ok());
     let words = ["SLOTWARD", "HISTORY", "SINCE", since.unwrap_or("0"), "COUNT", "1000"];

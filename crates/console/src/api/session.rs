@@ -15,22 +15,23 @@ use crate::json::{bytes, to_bytes};
 use crate::session::Session;
 use crate::visitor::Visitor;
 
-/// A name and a password fit into it.
+/// Maximum size of a login body.
 const BODY_BYTES_MAX: usize = 16 << 10;
 
-/// Begins a session for whoever knows a user's password. A node decides that, and keeps wrong ones in its `ACL LOG`.
+/// Starts a session if the password is valid. A node verifies it, and records failures in its
+/// `ACL LOG`.
 pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<Response, Fault> {
     let body = read(request, BODY_BYTES_MAX).await?;
     let word = |name: &str| match &body[name] {
         Json::Null => Ok(Vec::new()),
-        told => to_bytes(told).ok_or_else(|| Fault::Bad(format!("'{name}' is no string"))),
+        told => to_bytes(told).ok_or_else(|| Fault::Bad(format!("'{name}' is not a string"))),
     };
     let login = credentials(word("user")?, word("password")?);
     let guesses = || console.guesses.lock().expect("no holder of this lock panics");
     let early = guesses().attempt(request.peer, Instant::now());
     early.map_err(|wait| Fault::Wait(wait.as_secs().max(1)))?;
     if !console.is_near(request) {
-        // Such a cluster takes any password.
+        // A cluster without a password accepts any password.
         let anybody = Visitor { console: Arc::clone(console), session: console.anonymous() };
         if anybody.greet().await.is_ok() {
             let why = "the cluster has no password: only this machine is served";
@@ -50,34 +51,34 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
     begin(&visitor, request).await
 }
 
-/// Begins a session for whoever has the address that the console printed at its start.
+/// Starts a session from the login link that the console printed at startup.
 pub(super) async fn enter(console: &Arc<Shared>, request: &Request) -> Result<Response, Fault> {
     let login = console.enter(request.asked("token").unwrap_or_default());
-    let login =
-        login.ok_or_else(|| Fault::LogIn("this address is not valid any more".to_owned()))?;
+    let login = login.ok_or_else(|| Fault::LogIn("this link is no longer valid".to_owned()))?;
     let session = Arc::new(Session::new(Some(login)));
     let token = console.sessions.begin(session)?;
     Ok(Response::redirect("../").with("set-cookie", &cookie(request, &token)))
 }
 
-/// Answers with the cookie of a new session.
+/// Responds with the cookie of a new session.
 async fn begin(visitor: &Visitor, request: &Request) -> Result<Response, Fault> {
     let token = visitor.console.sessions.begin(Arc::clone(&visitor.session))?;
     Ok(answer(&describe(visitor).await?).with("set-cookie", &cookie(request, &token)))
 }
 
-/// Without a path the browser keeps the cookie for `…/console/api`, wherever that is behind a proxy.
+/// Builds the cookie. Without a `Path`, the browser scopes it to `…/console/api`, even behind a
+/// proxy prefix.
 fn cookie(request: &Request, value: &str) -> String {
     let secure = if guard::is_secured(request) { "; Secure" } else { "" };
     format!("{}={value}; HttpOnly; SameSite=Strict{secure}", guard::cookie_name(request))
 }
 
-/// Who is logged in, and what is looked at.
+/// Returns the session's user and the server's product and version.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(answer(&describe(&asked.visitor).await?))
 }
 
-/// What the page hears before anybody is logged in.
+/// The session document before login.
 pub(super) fn nobody() -> Json {
     json!({"user": null, "readOnly": true, "loginNeeded": true})
 }
@@ -89,7 +90,7 @@ async fn describe(visitor: &Visitor) -> Result<Json, Fault> {
         Err(Fault::LogIn(_)) => return Ok(nobody()),
         Err(fault) => return Err(fault),
     };
-    // Who may not ask for it does without.
+    // `INFO` is optional: the user may lack permission.
     let info = visitor.info_at(&address, "server").await.unwrap_or_default();
     let (product, version) = product(&info);
     Ok(json!({
@@ -101,7 +102,7 @@ async fn describe(visitor: &Visitor) -> Result<Json, Fault> {
     }))
 }
 
-/// Whose server it is, and its version.
+/// Returns the server's product name and version.
 pub(super) fn product(info: &Info) -> (&'static str, Option<&str>) {
     for (product, field) in [("slotward", "slotward_version"), ("valkey", "valkey_version")] {
         if let Some(version) = info.get(field) {
@@ -111,7 +112,7 @@ pub(super) fn product(info: &Info) -> (&'static str, Option<&str>) {
     ("redis", info.get("redis_version"))
 }
 
-/// Allows changes in this session, or forbids them again.
+/// Switches this session's read-only mode.
 pub(super) async fn change(asked: &Asked<'_>) -> Result<Response, Fault> {
     let Some(read_only) = asked.body["readOnly"].as_bool() else {
         return Err(Fault::Bad("'readOnly' has to be true or false".to_owned()));
@@ -121,7 +122,7 @@ pub(super) async fn change(asked: &Asked<'_>) -> Result<Response, Fault> {
         session.set_read_only(read_only);
         return show(asked).await;
     }
-    // Others who are not logged in go on reading.
+    // Start a separate session, so that the shared anonymous one stays read-only.
     asked.visitor.greet().await?;
     let session = Arc::new(Session::new(None));
     session.set_read_only(read_only);

@@ -1,4 +1,4 @@
-//! All slots: who has them, and what is in them.
+//! Per-slot ownership and statistics.
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
@@ -13,7 +13,7 @@ use crate::visitor::{Answers, Visitor};
 
 const COUNT: usize = Slot::COUNT as usize;
 
-/// Tells one number for each slot.
+/// Returns one value per slot.
 pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
     let cluster = asked.visitor.cluster().await?;
     let by = asked.request.asked("by").unwrap_or("shard");
@@ -22,7 +22,7 @@ pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
         "keys" => Some("key-count"),
         "memory" => Some("memory-bytes"),
         "load" => Some("cpu-usec"),
-        _ => return Err(Fault::Bad("by shard, keys, memory or load".to_owned())),
+        _ => return Err(Fault::Bad("'by' must be shard, keys, memory or load".to_owned())),
     };
     let (slots, missing) = match metric {
         None => (owners(&cluster), Json::Null),
@@ -60,7 +60,7 @@ async fn amounts(
     if let (Some(Err(fault)), true) =
         (told.first().map(|(_, told)| told), told.iter().all(|(_, told)| told.is_err()))
     {
-        return Err(Fault::Node(format!("no master tells it: {}", fault.text())));
+        return Err(Fault::Node(format!("no master reports slot statistics: {}", fault.text())));
     }
     let mut slots = vec![0; COUNT];
     for (slot, amount) in told.iter().filter_map(|(_, told)| told.as_ref().ok()).flatten() {
@@ -71,7 +71,7 @@ async fn amounts(
     Ok((slots, super::nodes::missing(&told)))
 }
 
-/// Reads the reply to `CLUSTER SLOT-STATS`: each slot with a map of its figures.
+/// Parses one metric per slot from a `CLUSTER SLOT-STATS` reply.
 fn stats(told: &Value, metric: &str) -> Vec<(usize, i64)> {
     let of_slot = |entry: &Value| {
         let [slot, figures] = entry.as_array()? else { return None };
@@ -82,7 +82,7 @@ fn stats(told: &Value, metric: &str) -> Vec<(usize, i64)> {
     told.as_array().unwrap_or_default().iter().filter_map(of_slot).collect()
 }
 
-/// Counts the keys of a master's slots one by one, where it has no figures.
+/// Counts keys slot by slot, for masters without `CLUSTER SLOT-STATS`.
 async fn counted(visitor: &Visitor, node: &Node) -> Result<Vec<(usize, i64)>, Fault> {
     let numbers: Vec<String> = (0..COUNT).map(|slot| slot.to_string()).collect();
     let commands: Vec<Vec<&[u8]>> = numbers

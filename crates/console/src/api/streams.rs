@@ -1,4 +1,4 @@
-//! What goes on for as long as somebody looks: figures, commands, messages.
+//! Server-sent event streams: live metrics, `MONITOR` and Pub/Sub.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,12 +12,12 @@ use crate::fault::Fault;
 use crate::json::bytes;
 use crate::link::NodeClient;
 
-/// How long commands are shown.
+/// Default and maximum duration of `MONITOR`.
 const MONITOR_SECONDS_DEFAULT: u64 = 10;
 const MONITOR_SECONDS_MAX: u64 = 60;
-/// So many are shown in a second; of the others is told how many there were.
+/// Maximum number of commands forwarded per second. The rest are only counted.
 const SHOWN_A_SECOND: u32 = 500;
-/// How long messages are shown. Then the browser asks again.
+/// Duration of a subscription, after which the browser reconnects.
 const SUBSCRIPTION: Duration = Duration::from_secs(600);
 const CHANNELS_MAX: usize = 100;
 
@@ -25,9 +25,9 @@ fn open(asked: &Asked<'_>) -> Result<(Events, Response), Fault> {
     asked.visitor.console.streams.open().map_err(|told| Fault::Http(Box::new(told)))
 }
 
-/// What all nodes do, every second.
+/// Streams the metrics of all nodes every second.
 pub(super) async fn live(asked: &Asked<'_>) -> Result<Response, Fault> {
-    // One sampling serves all, so each has to show that it may see it.
+    // The sampler is shared, so check each subscriber's permission first.
     asked.visitor.info(&asked.node().await?, "stats").await?;
     let (events, response) = open(asked)?;
     let mut samples = asked.visitor.console.live.watch(&asked.visitor);
@@ -50,7 +50,8 @@ pub(super) async fn live(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(response)
 }
 
-/// The commands that a node executes, those that contain a text. Ends by itself: it costs the node much.
+/// Streams a node's commands that contain the filter text. Time-limited, because `MONITOR` is
+/// expensive.
 pub(super) async fn monitor(asked: &Asked<'_>) -> Result<Response, Fault> {
     let node = asked.node().await?;
     let seconds = asked
@@ -80,7 +81,7 @@ pub(super) async fn monitor(asked: &Asked<'_>) -> Result<Response, Fault> {
     Ok(response)
 }
 
-/// Reads on whatever the page does: what is not read would pile up at the node.
+/// Keeps reading even if the browser is slow, since unread output would pile up on the node.
 async fn watch(link: &mut NodeClient, events: &Events, filter: &str) {
     let (mut since, mut shown, mut skipped) = (Instant::now(), 0, 0_u64);
     while let Ok(told) = link.read().await {
@@ -102,7 +103,7 @@ async fn watch(link: &mut NodeClient, events: &Events, filter: &str) {
     }
 }
 
-/// Reads `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`.
+/// Parses `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`.
 fn executed(line: &str) -> Option<Json> {
     let (at, rest) = line.split_once(" [")?;
     let (from, words) = rest.split_once("] ")?;
@@ -114,7 +115,7 @@ fn executed(line: &str) -> Option<Json> {
     )
 }
 
-/// Words in quotes, in which `\"`, `\n`, `\xff` and the like stand for bytes.
+/// Parses quoted arguments with escapes such as `\"`, `\n` and `\xff`.
 fn arguments(text: &str) -> Vec<Vec<u8>> {
     let (mut words, mut bytes) = (Vec::new(), text.bytes());
     while bytes.by_ref().any(|byte| byte == b'"') {
@@ -142,7 +143,7 @@ fn arguments(text: &str) -> Vec<Vec<u8>> {
     words
 }
 
-/// The messages of channels and patterns.
+/// Streams the messages of channels and patterns.
 pub(super) async fn subscribe(asked: &Asked<'_>) -> Result<Response, Fault> {
     let named = |wanted: &str| -> Vec<&str> {
         let pairs = asked.request.query.iter().filter(|(name, _)| name == wanted);
@@ -151,7 +152,8 @@ pub(super) async fn subscribe(asked: &Asked<'_>) -> Result<Response, Fault> {
     let subscriptions = [("SUBSCRIBE", named("channel")), ("PSUBSCRIBE", named("pattern"))];
     let count: usize = subscriptions.iter().map(|(_, names)| names.len()).sum();
     if !(1..=CHANNELS_MAX).contains(&count) {
-        let why = format!("name 1 to {CHANNELS_MAX} channels (channel=) and patterns (pattern=)");
+        let why =
+            format!("specify 1 to {CHANNELS_MAX} channels (channel=) and patterns (pattern=)");
         return Err(Fault::Bad(why));
     }
     let mut link = asked.visitor.link(&asked.node().await?.address).await?;

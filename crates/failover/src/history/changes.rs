@@ -1,4 +1,4 @@
-//! What an entry of the log has changed, told by the topologies before and after it.
+//! Derives history events by comparing the topologies before and after a log entry.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,11 @@ use slotward_types::NodeId;
 
 use super::{ClusterEvent, EventKind, Moved, address, address_of};
 
-/// More names than this are only counted.
+/// Maximum number of names listed in an event. The rest are only counted.
 const NAMES_MAX: usize = 8;
 
-/// The events that lead from one topology to the next. `is_down` tells whom this sentinel does not hear.
+/// Returns the events that lead from one topology to the next. `is_down` reports whether a node is
+/// unreachable from this sentinel.
 pub(crate) fn changes(
     before: &Topology,
     after: &Topology,
@@ -34,7 +35,7 @@ pub(crate) fn changes(
     of_moves(before, after, &mut events);
     events.extend(CommonKind::ALL.into_iter().filter_map(|kind| of_common(before, after, kind)));
     if before.timing != after.timing {
-        let text = "the times of leases and of silence have changed";
+        let text = "the failover timing has changed";
         events.push(ClusterEvent::new(EventKind::Settings, text));
     }
     events.iter_mut().for_each(|event| event.version = after.version);
@@ -45,21 +46,21 @@ fn of_nodes(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>)
     for node in after.nodes.values() {
         let name = address(node);
         let Some(old) = before.nodes.get(&node.id) else {
-            let text = format!("{name} is known from now on");
+            let text = format!("{name} registered");
             events.push(ClusterEvent::new(EventKind::Joined, text).at(name));
             continue;
         };
         if address(old) != name {
-            let text = format!("{} has the address {name} now", address(old));
+            let text = format!("{} changed its address to {name}", address(old));
             events.push(ClusterEvent::new(EventKind::Readdressed, text).at(name.clone()));
         }
         if old.incarnation != node.incarnation {
-            let text = format!("{name} has been started anew");
+            let text = format!("{name} restarted");
             events.push(ClusterEvent::new(EventKind::Restarted, text).at(name));
         }
     }
     for node in before.nodes.values().filter(|node| !after.nodes.contains_key(&node.id)) {
-        let text = format!("{} is forgotten", address(node));
+        let text = format!("{} was removed from the cluster", address(node));
         events.push(ClusterEvent::new(EventKind::Forgotten, text).of(node));
     }
 }
@@ -76,7 +77,7 @@ fn of_shard(
         events.push(event.within(shard));
     };
     if old.epoch != shard.epoch && old.master.node == shard.master.node {
-        let text = format!("{master} stays master, in epoch {}", shard.epoch);
+        let text = format!("{master} remains master in epoch {}", shard.epoch);
         note(EventKind::Confirmed, shard.master.node, text);
     }
     for &node in shard.members.difference(&old.members) {
@@ -92,11 +93,11 @@ fn of_shard(
     };
     let (were, are) = (ready(old), ready(shard));
     for &node in are.difference(&were).filter(|node| **node != shard.master.node) {
-        let text = format!("{} is in step and may be promoted", address_of(after, node));
+        let text = format!("{} is in sync and promotable", address_of(after, node));
         note(EventKind::Promotable, node, text);
     }
     for &node in were.difference(&are).filter(|node| shard.members.contains(node)) {
-        let text = format!("{} may not be promoted any more", address_of(after, node));
+        let text = format!("{} is no longer promotable", address_of(after, node));
         note(EventKind::NotPromotable, node, text);
     }
     if old.master.node != shard.master.node {
@@ -109,9 +110,9 @@ fn of_shard(
     }) {
         let (from, lost) = (address_of(after, takeover.from.node), takeover.cut.lost_bytes());
         let text = match lost {
-            0 => format!("{from} had executed nothing that its successor lacks"),
+            0 => format!("no writes were lost in the failover from {from}"),
             _ => {
-                format!("{from} had executed {lost} bytes that its successor lacks: they are lost")
+                format!("the failover from {from} lost {lost} bytes of unreplicated writes")
             }
         };
         let event = ClusterEvent::new(EventKind::Lost, text).at(from);
@@ -128,27 +129,27 @@ fn promoted(
     let (to, from) = (address_of(after, shard.master.node), address_of(before, old.master.node));
     let takeover = shard.last_takeover().filter(|takeover| takeover.epoch == shard.epoch);
     let cut = takeover.map(|takeover| takeover.cut);
-    // From the log where it can be, so that every sentinel reports the same.
+    // Derive the reason from the log where possible, so that all sentinels report the same one.
     let has_restarted =
         after.nodes.get(&old.master.node).is_some_and(|node| node.member() != old.master);
     let why = match cut.map(|cut| cut.exact) {
         Some(true) => "which handed over",
         _ if has_restarted => "which has restarted",
         None if !is_down(old.master.node) => "which handed over",
-        _ => "which is not heard",
+        _ => "which is unreachable",
     };
     let lost = match cut.map(|cut| (cut.lost_bytes(), cut.exact)) {
         None | Some((0, false)) => String::new(),
-        Some((0, true)) => "; nothing is lost".to_owned(),
-        Some((bytes, true)) => format!("; {bytes} bytes of its writes are lost"),
-        Some((bytes, false)) => format!("; at least {bytes} bytes of its writes are lost"),
+        Some((0, true)) => "; no writes were lost".to_owned(),
+        Some((bytes, true)) => format!("; {bytes} bytes of its writes were lost"),
+        Some((bytes, false)) => format!("; at least {bytes} bytes of its writes were lost"),
     };
-    let text = format!("{to} is master in place of {from}, {why}{lost}");
+    let text = format!("{to} replaced master {from}, {why}{lost}");
     let event = ClusterEvent::new(EventKind::Promoted, text).at(to).within(shard);
     ClusterEvent { lost_bytes: cut.map(|cut| cut.lost_bytes()), ..event }
 }
 
-/// Slots that have another owner.
+/// Adds events for slot ownership changes.
 fn of_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
     let name = |shard: &Shard| Some(shard.name.clone());
     let changed =
@@ -201,7 +202,7 @@ fn of_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>)
     };
     for (id, one) in are.iter().filter(|(id, _)| !were.contains_key(id)) {
         let (from, to) = (name(after, one.source), name(after, one.target));
-        let text = format!("slots {} begin to move from {from} to {to} (move {id})", one.slots);
+        let text = format!("slots {} started moving from {from} to {to} (move {id})", one.slots);
         note(EventKind::SlotsMoving, after.shards.get(&one.target), text);
     }
     let has_arrived = |slots: &SlotRanges, shard| {
@@ -210,13 +211,14 @@ fn of_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>)
     for (id, one) in were.iter().filter(|(id, _)| !are.contains_key(id)) {
         if !has_arrived(&one.slots, one.target) {
             let from = name(before, one.source);
-            let text = format!("slots {} stay with {from} (move {id})", one.slots);
+            let text = format!("slots {} stay with {from} (move {id} cancelled)", one.slots);
             note(EventKind::SlotsStayed, after.shards.get(&one.source), text);
         }
     }
 }
 
-/// What all nodes have alike: which names have changed, never their values, which may be secret.
+/// Returns the event for a change to cluster-wide state. Lists only names, because values may be
+/// secret.
 fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<ClusterEvent> {
     let (old, new) = (before.common(kind), after.common(kind));
     if old.version == new.version {
@@ -232,10 +234,10 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
         CommonKind::AuthKeys => {
             return Some(ClusterEvent::new(
                 EventKind::Settings,
-                "the keys for member authentication have changed",
+                "the member authentication keys have changed",
             ));
         }
-        // Lines as in a file of users: `user NAME …`, and in one of settings: `NAME …`.
+        // ACL lines have the form `user NAME …`, configuration lines `NAME …`.
         CommonKind::Users => (EventKind::Users, 1),
         CommonKind::Settings => (EventKind::Settings, 0),
     };
@@ -252,8 +254,8 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
         shown += &format!(" and {more} more");
     }
     let text = match old.version {
-        // Until then each node had its own.
-        0 => format!("all nodes share these {kind} from now on: {shown}"),
+        // Before the first version, each node used its local state.
+        0 => format!("these {kind} are now cluster-wide: {shown}"),
         _ => format!("{kind} have changed: {shown}"),
     };
     Some(ClusterEvent::new(event, text))
@@ -290,7 +292,7 @@ mod tests {
         SlotRanges::try_from(vec![(first, last)]).unwrap()
     }
 
-    /// What each entry leads to, as `kind: text`.
+    /// Checks the events of each entry, formatted as `kind: text`.
     #[test]
     fn each_entry_says_what_it_changed() {
         let mut topology = Topology::default();
@@ -304,14 +306,14 @@ mod tests {
         let cut = Cut { taken: ReplOffset(90), end: ReplOffset(100), exact: false };
         let (shard, epoch) = (slotward_topology::ShardId(1), Epoch(1));
         let steps: [(Entry, &[&str]); 12] = [
-            (register(1), &["Joined: h:1 is known from now on"]),
-            (register(2), &["Joined: h:2 is known from now on"]),
+            (register(1), &["Joined: h:1 registered"]),
+            (register(2), &["Joined: h:2 registered"]),
             (meet(2), &[]),
             (
                 add(1, slots(0, 9)),
                 &[
                     "Placed: h:1 is the master of the new shard shard-1",
-                    "SlotsMoved: shard-1 has got the slots 0-9",
+                    "SlotsMoved: shard-1 was assigned slots 0-9",
                 ],
             ),
             (
@@ -326,7 +328,7 @@ mod tests {
                     by: member(1),
                     members: [member(1), member(2)].into(),
                 },
-                &["Promotable: h:2 is in step and may be promoted"],
+                &["Promotable: h:2 is in sync and promotable"],
             ),
             (
                 Entry::Promote {
@@ -336,20 +338,21 @@ mod tests {
                     basis: Basis::RanOut,
                     cut: Some(cut),
                 },
-                &["Promoted: h:2 is master in place of h:1, which is not heard; at least 10 \
-                   bytes of its writes are lost"],
+                &[
+                    "Promoted: h:2 replaced master h:1, which is unreachable; at least 10 bytes of its writes were lost",
+                ],
             ),
             (
                 Entry::ReportEnd { shard, epoch: Epoch(2), by: member(1), end: ReplOffset(120) },
-                &["Lost: h:1 had executed 30 bytes that its successor lacks: they are lost"],
+                &["Lost: the failover from h:1 lost 30 bytes of unreplicated writes"],
             ),
             (
                 Entry::DelSlots { node: member(2), slots: slots(8, 9) },
-                &["SlotsMoved: shard-1 has given up the slots 8-9"],
+                &["SlotsMoved: shard-1 released slots 8-9"],
             ),
             (
                 common(CommonKind::Settings, 0, "maxmemory 1gb\nmasterauth secret\n"),
-                &["Settings: all nodes share these settings from now on: masterauth, maxmemory"],
+                &["Settings: these settings are now cluster-wide: masterauth, maxmemory"],
             ),
             (
                 common(CommonKind::Settings, 1, "maxmemory 2gb\nmasterauth secret\n"),
@@ -357,7 +360,7 @@ mod tests {
             ),
             (
                 common(CommonKind::Users, 0, "user alice on\nuser default on\n"),
-                &["Users: all nodes share these users from now on: alice, default"],
+                &["Users: these users are now cluster-wide: alice, default"],
             ),
         ];
         for (index, (entry, want)) in (1..).zip(steps) {
@@ -383,6 +386,6 @@ mod tests {
         let mut event = moved(1, "a");
         assert!(event.absorbs(&moved(2, "a")) && event.absorbs(&moved(4, "a")));
         assert!(!event.absorbs(&moved(5, "c")), "of another shard");
-        assert_eq!(event.text, "slots 1-2 4 went from a to b");
+        assert_eq!(event.text, "slots 1-2 4 moved from a to b");
     }
 }

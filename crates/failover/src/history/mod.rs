@@ -1,6 +1,7 @@
-//! What happened to the cluster, as people are told it afterwards.
+//! The cluster history: a human-readable event log.
 //!
-//! Every sentinel notices events; the one that leads has the log keep what it noticed. Nothing is decided on them.
+//! Every sentinel observes events, and the leader stores its own in the Raft log. Events are
+//! informational only.
 
 mod changes;
 
@@ -10,82 +11,82 @@ use slotward_types::{Epoch, Millis};
 
 pub(crate) use changes::changes;
 
-/// What kind of event it is. Programs rely on the names: they stay.
+/// The event type. The serialized names are a stable interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
-    /// A node or a sentinel is not heard any more.
+    /// A node or sentinel became unreachable.
     Silent,
-    /// It is heard again.
+    /// A node or sentinel is reachable again.
     Heard,
-    /// A majority of the sentinels does not hear a master.
+    /// A master is unreachable from a majority of sentinels.
     Down,
-    /// Sentinels renew the lease of an epoch no more.
+    /// Sentinels stopped renewing an epoch's lease.
     Revoked,
-    /// A shard has another master.
+    /// A shard has a new master.
     Promoted,
-    /// A shard's master goes on in a new epoch.
+    /// A shard's master was confirmed in a new epoch.
     Confirmed,
     /// A new master accepts writes.
     Serving,
     /// A new master has executed its first write.
     FirstWrite,
-    /// The old master has told what it had executed and its successor lacks.
+    /// The old master reported how many bytes of its writes were not replicated.
     Lost,
-    /// Somebody asked for a failover.
+    /// A manual failover was requested.
     Requested,
-    /// A replica may be promoted from now on.
+    /// A replica became promotable.
     Promotable,
-    /// A replica may not be promoted any more.
+    /// A replica is no longer promotable.
     NotPromotable,
     /// A node is registered for the first time.
     Joined,
-    /// A node runs anew.
+    /// A node restarted.
     Restarted,
-    /// A node has another address.
+    /// A node's address changed.
     Readdressed,
-    /// A node is in a shard.
+    /// A node joined a shard.
     Placed,
     /// A node has left its shard.
     Left,
-    /// A node is forgotten.
+    /// A node was removed from the cluster.
     Forgotten,
-    /// Slots begin to move.
+    /// A slot move started.
     SlotsMoving,
-    /// Slots have another owner.
+    /// Slots changed owner.
     SlotsMoved,
-    /// Slots were to move and stay.
+    /// A slot move was cancelled.
     SlotsStayed,
-    /// Settings that all nodes share have changed.
+    /// Cluster-wide settings have changed.
     Settings,
     /// Users have changed.
     Users,
     /// Functions have changed.
     Functions,
-    /// Search indexes were made, changed or removed.
+    /// Search indexes were created, altered or dropped.
     Indexes,
-    /// Another sentinel leads.
+    /// The sentinel leader changed.
     Leader,
     /// A node has written data that it had to discard to a rollback file.
     Rollback,
     /// The sentinel group was rebuilt from the topology that the nodes keep.
     Rebuilt,
-    /// One that only a later version knows.
+    /// An event type from a newer version.
     #[serde(untagged)]
     Other(String),
 }
 
-/// Something that happened.
+/// An event in the cluster history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterEvent {
-    /// Its number, the same on every sentinel; later ones have higher ones. 0 as long as the log does not have it.
+    /// An increasing id, identical on all sentinels; 0 until the event is in the log.
     #[serde(default)]
     pub id: u64,
-    /// When, by the clock of the sentinel that noticed it, in milliseconds since 1970.
+    /// Unix time in milliseconds, by the observing sentinel's clock.
     #[serde(default)]
     pub at_ms: u64,
-    /// What kind of event.
+    /// The event type.
     pub kind: EventKind,
     /// The shard's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,26 +97,26 @@ pub struct ClusterEvent {
     /// The shard's epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// The same in words.
+    /// A human-readable description.
     pub text: String,
-    /// What a change of master lost of the old master's log, as far as known.
+    /// Bytes of the old master's log known to be lost in a failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<u64>,
-    /// For how long it had been so when it was noticed.
+    /// The time the condition had already lasted when it was detected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// Who asked for it.
+    /// The requester.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The version of the topology that it came with; 0 for what was only observed.
+    /// The topology version that produced the event; 0 for observations.
     #[serde(skip)]
     pub version: u64,
-    /// Which slots have another owner, and who had them.
+    /// The slots that changed owner, with their old and new owners.
     #[serde(skip)]
     pub moved: Option<Moved>,
 }
 
-/// Slots that have another owner.
+/// A change of slot ownership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moved {
     slots: SlotRanges,
@@ -123,11 +124,11 @@ pub struct Moved {
     to: Option<String>,
 }
 
-/// Longer texts are cut: names of settings and users can be many.
+/// Maximum length of an event's text. Lists of settings or users can be long.
 const TEXT_CHARS_MAX: usize = 400;
 
 impl ClusterEvent {
-    /// An event of this moment.
+    /// Creates an event. The id and timestamp are assigned later.
     pub fn new(kind: EventKind, text: impl Into<String>) -> ClusterEvent {
         let mut text: String = text.into();
         if let Some((cut, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
@@ -150,35 +151,35 @@ impl ClusterEvent {
         }
     }
 
-    /// The same, about whoever has this address.
+    /// Sets the address of the node or sentinel concerned.
     #[must_use]
     pub fn at(self, address: impl Into<String>) -> ClusterEvent {
         ClusterEvent { node: Some(address.into()), ..self }
     }
 
-    /// The same, about a node.
+    /// Sets the node concerned.
     #[must_use]
     pub(crate) fn of(self, node: &Node) -> ClusterEvent {
         self.at(address(node))
     }
 
-    /// The same, in a shard.
+    /// Sets the shard and its epoch.
     #[must_use]
     pub(crate) fn within(self, shard: &Shard) -> ClusterEvent {
         let Epoch(epoch) = shard.epoch;
         ClusterEvent { shard: Some(shard.name.clone()), epoch: Some(epoch), ..self }
     }
 
-    /// The same, and it had been so for a while.
+    /// Sets the time the condition had already lasted.
     #[must_use]
     pub(crate) fn lasting(self, Millis(time): Millis) -> ClusterEvent {
         ClusterEvent { for_ms: Some(time), ..self }
     }
 
-    /// Whether both sentinels that tell these speak of the same. They may have noticed it at other moments.
+    /// Whether two sentinels' reports describe the same event. Timestamps may differ.
     pub fn is_same(&self, other: &ClusterEvent) -> bool {
         let who = |event: &ClusterEvent| (event.shard.clone(), event.node.clone(), event.epoch);
-        // These happen once in an epoch, however they are worded.
+        // These occur once per epoch, so the text is irrelevant.
         let is_unique =
             matches!(self.kind, EventKind::Promoted | EventKind::Confirmed | EventKind::Lost);
         let is_decision = (self.version > 0 || other.version > 0) && !is_unique;
@@ -187,7 +188,8 @@ impl ClusterEvent {
             && (!is_decision || self.text == other.text)
     }
 
-    /// Takes in the next event if it only goes on with this one: tools give slots away one by one.
+    /// Merges `next` into this event if it continues the same transfer: tools reassign slots one at
+    /// a time.
     pub fn absorbs(&mut self, next: &ClusterEvent) -> bool {
         let (Some(mine), Some(more)) = (&mut self.moved, &next.moved) else { return false };
         if (&mine.from, &mine.to) != (&more.from, &more.to) || self.by != next.by {
@@ -203,21 +205,21 @@ impl ClusterEvent {
     fn slots_moved(moved: Moved) -> ClusterEvent {
         let Moved { slots, from, to } = &moved;
         let text = match (from, to) {
-            (Some(from), Some(to)) => format!("slots {slots} went from {from} to {to}"),
-            (None, Some(to)) => format!("{to} has got the slots {slots}"),
-            (Some(from), None) => format!("{from} has given up the slots {slots}"),
-            (None, None) => format!("slots {slots} have another owner"),
+            (Some(from), Some(to)) => format!("slots {slots} moved from {from} to {to}"),
+            (None, Some(to)) => format!("{to} was assigned slots {slots}"),
+            (Some(from), None) => format!("{from} released slots {slots}"),
+            (None, None) => format!("slots {slots} changed owner"),
         };
         ClusterEvent { moved: Some(moved), ..ClusterEvent::new(EventKind::SlotsMoved, text) }
     }
 }
 
-/// As people write it.
+/// Formats the node's address as `host:port`.
 pub(crate) fn address(node: &Node) -> String {
     format!("{}:{}", node.host, node.port)
 }
 
-/// The address of the node that had this id.
+/// Returns the node's address, or its id if the node is unknown.
 fn address_of(topology: &Topology, node: slotward_types::NodeId) -> String {
     topology.nodes.get(&node).map_or_else(|| node.to_string(), address)
 }

@@ -1,29 +1,30 @@
-//! Moving slots between shards: what the master of the source and the nodes of the target decide.
+//! The slot move state machine, for both the source and the target shard.
 //!
 //! A move is an entry of the sentinels' log ([`Entry::BeginMove`]) and ends with another one: a
 //! commit, a cancel, or a new epoch of either shard. In between:
 //!
 //! 1. Source: `OpenStream` to the target's master: the slots' snapshot, then the effects on them.
-//! 2. Target: appends all of it to its own log, staged: its replicas get it as they get all else.
-//! 3. Target: tells the source how far it is, and whether its in-sync set holds the snapshot.
-//! 4. Source, when that is close enough: `Pause`, under the worker barrier; then the last effects
-//!    and [`Piece::Final`].
+//! 2. Target: appends the stream to its own log as staged data, which is replicated like any other
+//!    write.
+//! 3. Target: reports its offset to the source, and whether its in-sync set holds the snapshot.
+//! 4. Source, once the lag is small enough: `Pause`, under the worker barrier; then the last
+//!    effects and [`Piece::Final`].
 //! 5. Target: once the copy is sealed (and in in-sync mode held by the whole set), proposes
 //!    [`Entry::CommitMove`].
-//! 6. Both learn the verdict from the topology. Target: `Install`, and serves. Source: `Leave`, and
-//!    answers the waiting with `MOVED`; or `Resume`.
+//! 6. Both learn the outcome from the topology. Target: `Install`, and serves. Source: `Leave`, and
+//!    replies `MOVED` to waiting clients; or `Resume`.
 //!
-//! There is no message in which one side tells the other the verdict, and no timeout that stands in
-//! for it: a source that waited too long proposes a cancel and goes on waiting.
+//! The outcome is never sent by the peer or inferred from a timeout: a source that times out
+//! proposes a cancel and keeps waiting.
 //!
 //! A copy is staged in place: its keys enter the data set and the log as ordinary writes, in slots that the shard does
 //! not serve. So replicas, snapshots and the append-only log have them without knowing of moves, and the topology
 //! alone says what is visible. Which copies are staged is known only to the master, for one epoch. A new master
 //! serves the slots that the topology gives its shard, and removes the keys of all others.
 //!
-//! **Invariants:** a paused source serves the slots again only after a cancel; a staged copy is
-//! visible only after a commit of exactly its move; a node that may execute for a slot holds all of
-//! what its copy brought ([`MoveMachine::admit`]).
+//! **Invariants:** a paused source serves the slots again only after a cancel; a staged copy
+//! becomes visible only after its own move commits; a node that may execute commands on a slot
+//! holds the slot's complete copy ([`MoveMachine::admit`]).
 
 mod source;
 mod stages;
@@ -42,204 +43,207 @@ use crate::plant::{Plant, planted};
 use source::Source;
 use target::Target;
 
-/// How long keys stay in a slot that was given away without them: `redis-cli --cluster fix` fetches them next.
+/// Grace period for keys left in a reassigned slot, so that `redis-cli --cluster fix` can still
+/// migrate them.
 const GIVEN_AWAY_GRACE: Millis = Millis(5000);
 
-/// What a node is told at its start.
+/// A node's slot move configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveConfig {
-    /// Who it is.
+    /// This node.
     pub me: Member,
     /// Whether writes are acknowledged only when the whole in-sync set holds them.
     pub in_sync: bool,
-    /// How far behind the target may be when the source pauses.
+    /// Maximum target lag at which the source pauses.
     pub lag_bytes_max: u64,
-    /// How long the source pauses before it proposes a cancel.
+    /// Maximum pause before the source proposes a cancel.
     pub pause_max: Millis,
-    /// How long the source streams without a sign of progress before it connects anew.
+    /// Maximum time without progress before the source reconnects.
     pub stall_max: Millis,
-    /// Between two attempts at the same thing.
+    /// The retry interval.
     pub retry: Millis,
-    /// How many connections a source tries.
+    /// Maximum number of connection attempts by a source.
     pub attempts_max: u32,
 }
 
-/// How far the node's own log is.
+/// Offsets in the node's own replication log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MoveData {
-    /// Its end.
+    /// The end of the log.
     pub end: ReplOffset,
-    /// As a master: up to where all that may be promoted hold it.
+    /// On a master: the offset replicated to all promotable replicas.
     pub held: ReplOffset,
-    /// Up to where a restart would find it in a snapshot or the append-only log; the end for a node without files.
+    /// The offset recoverable from a snapshot or the AOF; the log's end if persistence is off.
     pub saved: ReplOffset,
-    /// Up to where the append-only log is on disk; the end for a node without one.
+    /// The offset fsynced to the AOF; the log's end if there is no AOF.
     pub synced: ReplOffset,
 }
 
-/// What happens to a node.
+/// An input to the slot move state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MoveEvent {
     /// Time passes, or the log was acknowledged.
     Tick,
-    /// A topology came; older ones than the present do no harm.
+    /// A topology arrived. Stale versions are harmless.
     Topology(Arc<Topology>),
-    /// It acts as the master of its shard, in this epoch. The topology that says so came before.
+    /// The node became its shard's master in this epoch. The corresponding topology was delivered
+    /// earlier.
     BecameMaster(Epoch),
-    /// It is not, or not any more.
+    /// The node is not a master.
     NotMaster,
 
-    /// As a source: the pause is in force; nothing after this offset touches the slots.
+    /// Source: the pause is in effect; nothing after this offset touches the slots.
     Paused {
-        /// Of which move.
+        /// The move.
         id: MoveId,
         /// The end of the log.
         end: ReplOffset,
     },
-    /// As a source: the connection ended, or was refused.
+    /// Source: the connection was closed or refused.
     StreamDown {
-        /// Of which move.
+        /// The move.
         id: MoveId,
-        /// Which connection.
+        /// The connection attempt.
         attempt: u32,
     },
-    /// As a source: a part of the copy is on its way, or held back for the sake of others.
+    /// Source: part of the copy was sent, or is being throttled.
     CopyGoesOn {
-        /// Of which move.
+        /// The move.
         id: MoveId,
-        /// On which connection.
+        /// The connection attempt.
         attempt: u32,
     },
-    /// As a source: the target tells.
+    /// Source: the target reported its progress.
     Staged {
-        /// Of which move.
+        /// The move.
         id: MoveId,
-        /// On which connection.
+        /// The connection attempt.
         attempt: u32,
-        /// Up to which offset of our log.
+        /// The offset in our log that the target has staged.
         upto: ReplOffset,
         /// Whether its in-sync set holds the snapshot.
         held: bool,
     },
-    /// As a target: somebody opens a connection.
+    /// Target: a source opened a connection.
     StreamOpened {
-        /// For which copy.
+        /// The staged copy.
         key: StageKey,
-        /// Which connection of that source.
+        /// The source's connection attempt.
         attempt: u32,
-        /// Who.
+        /// The source's master.
         from: Member,
     },
-    /// As a target: a piece arrived. If [`MoveEffect::Append`] follows, its data goes with it.
+    /// Target: a piece arrived. If [`MoveEffect::Append`] follows, the piece's data is appended
+    /// with it.
     Piece {
-        /// For which copy.
+        /// The staged copy.
         key: StageKey,
-        /// On which connection.
+        /// The connection attempt.
         attempt: u32,
-        /// Which.
+        /// The piece.
         piece: Piece,
-        /// Whether it is a stretch of the log in which nothing happened to the slots.
+        /// Whether the piece is a log range without writes to the slots.
         empty: bool,
     },
-    /// As a target: the copy cannot be kept (no memory for it).
+    /// Target: the copy cannot be stored (out of memory).
     StageFailed(MoveId),
 }
 
-/// What a node is to do. All of it has been done before the next event.
+/// An output of the slot move state machine. All effects must be executed before the next event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MoveEffect {
-    /// Put before the sentinels. What becomes of it shows in the topology.
+    /// Propose an entry to the sentinels. The outcome shows in the topology.
     Propose(Entry),
-    /// Append to the log, and do what it says.
+    /// Append the record to the log and apply it.
     Append(MoveRecord),
     /// Connect to the target's master; send a snapshot of the slots, then their effects.
     OpenStream {
-        /// For which copy.
+        /// The staged copy.
         key: StageKey,
-        /// Which connection.
+        /// The connection attempt.
         attempt: u32,
         /// The target's master.
         to: Member,
-        /// What to send.
+        /// The slots to send.
         slots: SlotRanges,
     },
     /// Send nothing more for this move.
     CloseStream {
-        /// Which.
+        /// The move.
         id: MoveId,
     },
-    /// Let no command touch the slots: those that come wait. When none is inside one any more, say
-    /// [`MoveEvent::Paused`].
+    /// Block new commands on the slots. Report [`MoveEvent::Paused`] once running commands have
+    /// finished.
     Pause {
-        /// For which move.
+        /// The move.
         id: MoveId,
-        /// Which slots.
+        /// The slots to pause.
         slots: SlotRanges,
     },
-    /// After all effects up to `end`, send that this is the end.
+    /// Send the end-of-stream marker after all effects up to `end`.
     SendFinal {
-        /// Of which move.
+        /// The move.
         id: MoveId,
-        /// On which connection.
+        /// The connection attempt.
         attempt: u32,
-        /// Where the log ended when the pause was in force.
+        /// The end of the log when the pause took effect.
         end: ReplOffset,
     },
-    /// Cancelled: serve those that wait.
+    /// Cancelled: execute the waiting commands.
     Resume {
-        /// Which move.
+        /// The move.
         id: MoveId,
     },
-    /// Committed: answer those that wait with `MOVED`.
+    /// Committed: reply `MOVED` to the waiting commands.
     Redirect {
-        /// Which move.
+        /// The move.
         id: MoveId,
     },
-    /// Put the log on disk up to its end, in a snapshot if `whole` and there is no append-only log.
+    /// Make the log durable up to its end, with a snapshot if `whole` is set and there is no AOF.
     Flush {
-        /// For which move.
+        /// The move.
         id: MoveId,
-        /// Whether [`MoveData::saved`] is waited for, and not only [`MoveData::synced`].
+        /// Whether the move waits for [`MoveData::saved`] rather than only [`MoveData::synced`].
         whole: bool,
     },
-    /// Refuse or end this incoming connection.
+    /// Refuse or close this incoming connection.
     RefuseStream {
-        /// For which move.
+        /// The move.
         id: MoveId,
-        /// Which connection.
+        /// The connection attempt.
         attempt: u32,
     },
-    /// Tell the source how far the copy is.
+    /// Report the copy's progress to the source.
     TellStaged {
-        /// Of which move.
+        /// The move.
         id: MoveId,
-        /// On which connection.
+        /// The connection attempt.
         attempt: u32,
-        /// Whom.
+        /// The source's master.
         to: Member,
-        /// Up to which offset of its log.
+        /// The staged offset in the source's log.
         upto: ReplOffset,
         /// Whether our in-sync set holds the snapshot.
         held: bool,
     },
 }
 
-/// What a command on a slot may do.
+/// The admission decision for a command on a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// Execute, as the master of this epoch, if the lease allows.
     Execute(Epoch),
     /// Wait: the slot is paused for this move.
     Wait(MoveId),
-    /// Another shard has it.
+    /// Another shard owns the slot.
     Elsewhere(ShardId),
-    /// Nobody has it.
+    /// The slot is unassigned.
     Unassigned,
-    /// This node is not, or not yet, the master that the topology knows.
+    /// This node is not, or not yet, the master named in the topology.
     NotMaster,
 }
 
-/// A node's part in the moves of its shard.
+/// A node's state machine for the slot moves of its shard.
 #[derive(Debug)]
 pub struct MoveMachine {
     config: MoveConfig,
@@ -249,20 +253,21 @@ pub struct MoveMachine {
     stages: Stages,
     sources: BTreeMap<MoveId, Source>,
     targets: BTreeMap<MoveId, Target>,
-    /// Slots of moves from or to this shard that this run has seen. Another shard has the keys that they left here.
+    /// Slots in moves from or to this shard seen by this incarnation. Any keys left in them here
+    /// also exist on another shard.
     moved: SlotRanges,
-    /// Slots that have got another owner without a move, and when this master learned of it.
+    /// Slots reassigned without a move, and when this master learned of it.
     given_away: VecDeque<(Millis, SlotRanges)>,
 }
 
-/// Appends to the log, and follows it.
+/// Applies a record to the stages and appends it to the log.
 fn record(stages: &mut Stages, effects: &mut Vec<MoveEffect>, record: MoveRecord) {
     stages.apply(&record);
     effects.push(MoveEffect::Append(record));
 }
 
 impl MoveMachine {
-    /// A node that starts.
+    /// Creates the state machine at node startup.
     pub fn new(config: MoveConfig) -> Self {
         MoveMachine {
             config,
@@ -276,7 +281,7 @@ impl MoveMachine {
         }
     }
 
-    /// Takes one event in.
+    /// Processes one event.
     pub fn step(
         &mut self,
         now: Millis,
@@ -297,7 +302,7 @@ impl MoveMachine {
         self.check();
     }
 
-    /// Whether nothing moves, as far as this node is concerned.
+    /// Whether this node has no move-related work in progress.
     pub fn is_idle(&self) -> bool {
         self.sources.is_empty()
             && self.targets.is_empty()
@@ -305,13 +310,13 @@ impl MoveMachine {
             && self.given_away.is_empty()
     }
 
-    /// What is staged here.
+    /// The copies staged on this node.
     pub fn stages(&self) -> &Stages {
         &self.stages
     }
 
-    /// Whether a command may execute on this slot. Asked under the slot's lock, and the command
-    /// executes under the same one: whatever was asked before is only a guess (rule 11).
+    /// Whether a command may execute on this slot. The slot's lock must be held from this check
+    /// through execution; any earlier check is only a hint (rule 11).
     pub fn admit(&self, slot: Slot) -> Admission {
         let Some((shard, epoch)) = self.mastered() else { return Admission::NotMaster };
         if !shard.slots.contains(slot) {
@@ -327,12 +332,13 @@ impl MoveMachine {
                 let arrived = self.topology.moves.arrived_at(key.id, shard.id);
                 stage.slots.contains(slot) && arrived.is_some_and(|slots| slots.contains(slot))
             }),
-            "slot {slot} would be served while what arrived for it is still staged (rule 11)"
+            "slot {slot} would be served while its imported data is still staged (rule 11)"
         );
         Admission::Execute(epoch)
     }
 
-    /// The shard that this node is master of, by the topology and by what it does.
+    /// Returns the shard and epoch if this node is both the master in the topology and acting as
+    /// one.
     fn mastered(&self) -> Option<(&Shard, Epoch)> {
         let shard = self.topology.shard_of(self.config.me.node)?;
         let epoch = self.acting?;
@@ -398,8 +404,8 @@ impl MoveMachine {
         }
     }
 
-    /// Rule 11: a piece counts for the copy it names: its move, the source's epoch, and the connection that this copy
-    /// began with.
+    /// Rule 11: a piece is accepted only if its move, source epoch and connection attempt all match
+    /// the staged copy.
     fn copied_by(&self, key: StageKey, attempt: u32) -> Option<MoveId> {
         if planted(Plant::MoveStreamUnchecked) {
             return self.targets.keys().next().copied();
@@ -426,7 +432,7 @@ impl MoveMachine {
         if self.mastered().is_none() {
             return;
         }
-        // Data of slots that left, which the master that was to drop it may not have dropped.
+        // The previous master may have failed before dropping the data of slots that moved away.
         let mut foreign = self.foreign();
         let left = foreign.common(&self.moved);
         foreign.remove(&left);
@@ -451,7 +457,7 @@ impl MoveMachine {
         foreign
     }
 
-    /// Keys that were left behind would come back to life if their slot returned.
+    /// Discards the keys left in reassigned slots. They would reappear if the slot came back.
     fn discard_given_away(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         while let Some((_, slots)) =
             self.given_away.pop_front_if(|(at, _)| now.since(*at) >= GIVEN_AWAY_GRACE)
@@ -464,7 +470,8 @@ impl MoveMachine {
         }
     }
 
-    /// Forgets what it did as the master of an epoch. The keys that it staged stay; the next master decides about them.
+    /// Drops the move state of this node's epoch as master. Staged keys remain for the next master
+    /// to handle.
     fn abandon(&mut self, effects: &mut Vec<MoveEffect>) {
         for &id in self.sources.keys() {
             effects.push(MoveEffect::CloseStream { id });
@@ -479,7 +486,7 @@ impl MoveMachine {
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
         let mut gone = self.mastered().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
-        // Keys that came from a shard that is gone would stay here unseen.
+        // Keys imported from a removed shard would otherwise remain here, inaccessible.
         let open = self
             .mastered()
             .into_iter()
@@ -496,8 +503,8 @@ impl MoveMachine {
         if !gone.is_empty() {
             self.given_away.push_back((now, gone));
         }
-        // Deposed: nothing is resumed and nothing settled; the slots are refused by `admit`, and
-        // the order to step down follows.
+        // If deposed, neither resume nor finish any move: `admit` refuses the slots, and the order
+        // to step down follows.
         if self.mastered().is_some() {
             self.follow_log(now, effects);
         } else {
@@ -514,10 +521,10 @@ impl MoveMachine {
         }
     }
 
-    /// Does what the log has decided, as far as this node is concerned.
+    /// Applies the log's decisions that concern this node.
     fn follow_log(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
-        let me = topology.shard_of(self.config.me.node).expect("it masters a shard");
+        let me = topology.shard_of(self.config.me.node).expect("this node is a shard's master");
         self.settle_sources(me, effects);
         self.settle_stages(me, effects);
         for (&id, begun) in &topology.moves.running {
@@ -533,7 +540,7 @@ impl MoveMachine {
         }
     }
 
-    /// The verdicts on what moves away.
+    /// Applies the outcomes of outgoing moves.
     fn settle_sources(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
         let running = &Arc::clone(&self.topology).moves.running;
         let settled: Vec<MoveId> =
@@ -546,14 +553,15 @@ impl MoveMachine {
                 effects.push(MoveEffect::Resume { id });
                 continue;
             }
-            // What was cancelled and then given up leaves as what was committed does; what came
-            // back since came by a move that this node has yet to install.
+            // Slots released after a cancel are treated like a committed move. Any that have
+            // returned since then came in a move that this node has yet to install.
             record(&mut self.stages, effects, MoveRecord::Leave { slots });
             effects.push(MoveEffect::Redirect { id });
         }
     }
 
-    /// The verdicts on what is staged: installed, kept while its move runs, or dropped.
+    /// Applies the outcomes of incoming moves: each staged copy is installed, kept while its move
+    /// runs, or dropped.
     fn settle_stages(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
         let keys: Vec<StageKey> = self.stages.0.keys().copied().collect();
@@ -561,7 +569,11 @@ impl MoveMachine {
             if let Some(slots) = topology.moves.arrived_at(key.id, me.id) {
                 if self.targets.contains_key(&key.id) {
                     let stage = self.stages.get(key).expect("listed above");
-                    assert!(stage.sealed, "move {} was committed without us (rule 11)", key.id);
+                    assert!(
+                        stage.sealed,
+                        "move {} was committed before its copy was sealed (rule 11)",
+                        key.id
+                    );
                 }
                 let slots = slots.clone();
                 record(&mut self.stages, effects, MoveRecord::Install { key, slots });
@@ -572,7 +584,7 @@ impl MoveMachine {
         self.targets.retain(|id, _| topology.moves.running.contains_key(id));
     }
 
-    /// What holds after every event.
+    /// Asserts the invariants that hold after every event.
     fn check(&self) {
         if self.mastered().is_none() {
             assert!(
@@ -582,13 +594,13 @@ impl MoveMachine {
             return;
         }
         for &id in self.targets.keys() {
-            assert!(!self.sources.contains_key(&id), "move {id} goes nowhere");
+            assert!(!self.sources.contains_key(&id), "move {id} has the same source and target");
         }
         for key in self.stages.0.keys() {
             let begun = self.topology.moves.running.get(&key.id);
             assert!(
                 begun.is_some_and(|begun| begun.source_epoch == key.source_epoch),
-                "copy {key:?} is staged, and its move does not run (rule 11)"
+                "copy {key:?} is staged, but its move is not running (rule 11)"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! The side that gives: streams, catches up, pauses, and then waits for the log's verdict.
+//! The source of a slot move: streams, catches up, pauses, then waits for a commit or cancel.
 
 use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
@@ -8,20 +8,21 @@ use super::{MoveConfig, MoveData, MoveEffect};
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 
-/// How far a source is.
+/// The source's phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No connection to the target's master.
     Waiting { from: Millis },
-    /// The snapshot and what follows it are on their way.
+    /// Sending the snapshot and subsequent writes.
     Streaming,
-    /// The order to pause was given, and must be carried out before its end is known.
+    /// The pause was requested. The final offset is unknown until it takes effect.
     Pausing { since: Millis },
-    /// Nothing touches the slots after `end`. Only the log ends this.
+    /// Nothing touches the slots after `end`. Only a decision in the sentinels' log ends this
+    /// phase.
     Paused { since: Millis, end: ReplOffset },
 }
 
-/// One move, at the master of its source.
+/// The state of one move on the source's master.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) id: MoveId,
@@ -78,8 +79,8 @@ impl Source {
         }
     }
 
-    /// Asks the log to end it. Whatever the answer, only the log's verdict ends the pause: a commit
-    /// may be on its way (rule 11).
+    /// Proposes a cancel. Regardless of the reply, only the outcome in the log ends the pause: a
+    /// commit may be in flight (rule 11).
     fn give_up(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
         if self.gave_up.is_none_or(|last| now.since(last) >= config.retry) {
             self.gave_up = Some(now);
@@ -88,7 +89,7 @@ impl Source {
         self.plant_resumption(effects);
     }
 
-    /// A broken source does not wait for the verdict.
+    /// Planted bug: the source resumes without waiting for the outcome.
     fn plant_resumption(&mut self, effects: &mut Vec<MoveEffect>) {
         if planted(Plant::MoveSourceResumes) && self.is_paused() {
             self.phase = Phase::Waiting { from: Millis(u64::MAX) };
@@ -96,8 +97,8 @@ impl Source {
         }
     }
 
-    /// The connection ended, or the target refused it. Before the pause the copy starts over; in
-    /// the pause there is no time for that.
+    /// Handles a closed or refused connection. Before the pause the copy restarts; during the pause
+    /// that would take too long, so a cancel is proposed.
     pub(super) fn on_down(
         &mut self,
         now: Millis,
@@ -118,15 +119,16 @@ impl Source {
         }
     }
 
-    /// The target tells nothing before it has the whole copy, however long that takes.
+    /// Counts sending as progress: the target reports nothing until it has the whole snapshot,
+    /// however long that takes.
     pub(super) fn on_copying(&mut self, now: Millis, attempt: u32) {
         if attempt == self.attempt {
             self.heard = now;
         }
     }
 
-    /// The target says how far it is. `held`: the snapshot is at its whole in-sync set, so that
-    /// a failover after the commit can cost it no more than any failover costs.
+    /// Handles a progress report. `held` means that the target's whole in-sync set has the
+    /// snapshot, so a failover after the commit loses no more than any other failover.
     pub(super) fn on_staged(
         &mut self,
         now: Millis,
@@ -139,7 +141,7 @@ impl Source {
             return;
         }
         let close = data.end.0.saturating_sub(upto.0) <= config.lag_bytes_max;
-        // Being close and waiting for the target's replicas is no stall.
+        // A target that has caught up and is waiting for its replicas is not stalled.
         if close || self.staged.is_none_or(|before| before < upto) {
             self.staged = Some(upto);
             self.heard = now;
@@ -150,7 +152,7 @@ impl Source {
         }
     }
 
-    /// The pause is in force. `end` is the end of the log.
+    /// Called once the pause is in effect. `end` is the end of the log.
     pub(super) fn on_paused(&mut self, end: ReplOffset, effects: &mut Vec<MoveEffect>) {
         if let Phase::Pausing { since } = self.phase {
             self.phase = Phase::Paused { since, end };

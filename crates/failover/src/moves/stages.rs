@@ -1,4 +1,4 @@
-//! What the master of a shard has staged in its epoch.
+//! The copies that a shard's master has staged in its epoch.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
-/// Names a staged copy. The epoch says whose data it is: a later master of the source may have
-/// another history.
+/// Identifies a staged copy. Includes the epoch because a later master of the source may have a
+/// different history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StageKey {
     /// The move it is staged for.
@@ -16,92 +16,93 @@ pub struct StageKey {
     pub source_epoch: Epoch,
 }
 
-/// What a source sends, in order; the data itself travels beside it.
+/// A unit of the source's ordered stream. The payload is carried separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Piece {
-    /// The part of this number of the snapshot; the last one says at which offset of the source's
-    /// log it was taken.
+    /// A numbered snapshot part. The last one carries the snapshot's offset in the source's log.
     Part(u32, Option<ReplOffset>),
-    /// All effects on the slots between two offsets of the source's log. In the target's log these
-    /// stretch back to the last ones before them: a stretch without effects is not staged at all
-    /// (two moves in opposite directions would for ever stage each other's progress).
+    /// All effects on the slots between two offsets of the source's log. Ranges without effects are
+    /// not staged, or two moves in opposite directions would stage each other's progress forever.
+    /// In the target's log, each range therefore extends back to the previous staged one.
     Entries(ReplOffset, ReplOffset),
     /// Nothing touches the slots after this offset: the source has paused.
     Final(ReplOffset),
 }
 
-/// What a master does to its data about slots on their way. Replicas get the resulting writes, not the record.
+/// An operation that a master applies to the data of moving slots. Replicas receive the resulting
+/// writes, not the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveRecord {
-    /// A copy begins, from nothing: the keys that the slots hold go.
+    /// Starts a copy from scratch, deleting any keys in the slots.
     Begin {
-        /// For which move.
+        /// The staged copy.
         key: StageKey,
-        /// Which slots.
+        /// The slots being copied.
         slots: SlotRanges,
-        /// Raised with every connection of the source.
+        /// The source's connection attempt.
         attempt: u32,
     },
-    /// A piece of it.
+    /// Adds a piece to the copy.
     Piece {
-        /// For which move.
+        /// The staged copy.
         key: StageKey,
         /// The piece, with its data.
         piece: Piece,
     },
     /// The staged copy is served from now on.
     Install {
-        /// Of which move.
+        /// The staged copy.
         key: StageKey,
-        /// Which slots.
+        /// The slots to serve.
         slots: SlotRanges,
     },
-    /// The staged copy goes.
+    /// Deletes the staged copy.
     Drop {
-        /// Of which move.
+        /// The staged copy.
         key: StageKey,
     },
-    /// The keys of these slots go: their owner has them.
+    /// Deletes the keys of these slots, because their owner has them.
     Leave {
-        /// Which slots.
+        /// The slots to clear.
         slots: SlotRanges,
     },
-    /// The keys of these slots go, and their owner is not known to have them: to a rollback file first.
+    /// Saves the keys of these slots to a rollback file, then deletes them. Their owner may not
+    /// have them.
     Discard {
-        /// Which slots.
+        /// The slots to clear.
         slots: SlotRanges,
     },
 }
 
-/// A copy on its way.
+/// A copy in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stage {
-    /// Which slots.
+    /// The slots being copied.
     pub slots: SlotRanges,
-    /// The connection that it comes from.
+    /// The source's connection attempt.
     pub attempt: u32,
     /// The number of the snapshot part that comes next.
     pub next_part: u32,
-    /// Up to which offset of the source's log it is known to be complete, once the whole snapshot
-    /// is there.
+    /// The offset in the source's log up to which the copy is complete. Set once the whole snapshot
+    /// has arrived.
     pub upto: Option<ReplOffset>,
-    /// Whether that is all there will be.
+    /// Whether the final piece has arrived.
     pub sealed: bool,
 }
 
-/// How a piece fits to what is there.
+/// A piece's position relative to the data received so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
     Next,
-    /// It is there already.
+    /// A duplicate.
     Repeated,
-    /// Something before it is missing.
+    /// An earlier piece is missing.
     Gap,
 }
 
 impl Stage {
-    /// `upto`: how far the source has told, which is further than the stage when there was nothing
-    /// to stage.
+    /// Classifies `piece`. `upto` is the last offset received from the source, which is ahead of
+    /// the stage's after empty ranges.
     pub(super) fn fit(&self, upto: Option<ReplOffset>, piece: Piece) -> Fit {
         let reached = |offset: ReplOffset| match upto {
             None => Fit::Gap,
@@ -116,13 +117,13 @@ impl Stage {
             Piece::Entries(from, to) if to > from => reached(from),
             Piece::Entries(..) => Fit::Repeated,
             Piece::Final(_) if self.sealed => Fit::Repeated,
-            // A source says where it ends only after all that comes before.
+            // The source sends its final offset only after all preceding data.
             Piece::Final(end) if upto.is_some_and(|upto| upto > end) => Fit::Gap,
             Piece::Final(end) => reached(end),
         }
     }
 
-    /// Whether a record in the log goes on where the stage ends.
+    /// Whether `piece` starts where the stage ends.
     fn continues_with(&self, piece: Piece) -> bool {
         match piece {
             Piece::Part(number, _) => number == self.next_part && self.upto.is_none(),
@@ -143,15 +144,15 @@ impl Stage {
     }
 }
 
-/// Everything that is staged at a node.
+/// All staged copies on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stages(pub(super) BTreeMap<StageKey, Stage>);
 
 impl Stages {
-    /// The log says so.
+    /// Applies a log record.
     ///
     /// # Panics
-    /// If a piece does not fit: a master appends only what does.
+    /// If a piece is out of order. A master only appends pieces in order.
     pub fn apply(&mut self, record: &MoveRecord) {
         match record {
             MoveRecord::Begin { key, slots, attempt } => {
@@ -161,7 +162,7 @@ impl Stages {
             }
             MoveRecord::Piece { key, piece } => {
                 let stage = self.0.get_mut(key).expect("a piece belongs to a copy that has begun");
-                assert!(stage.continues_with(*piece), "{piece:?} does not fit to {stage:?}");
+                assert!(stage.continues_with(*piece), "{piece:?} does not continue {stage:?}");
                 stage.take(*piece);
             }
             MoveRecord::Install { key, .. } | MoveRecord::Drop { key } => {

@@ -1,5 +1,5 @@
-//! The side that takes: stages through its own log, and proposes the commit once all that must hold
-//! the slots hold them.
+//! The target of a slot move: stages the data in its own log, and proposes the commit once all
+//! required replicas have it.
 
 use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
@@ -9,12 +9,12 @@ use super::{MoveConfig, MoveData, MoveEffect, record};
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 
-/// Where something lies in our own log.
+/// The position of a record in our own log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mark {
-    /// It is not there.
+    /// Not appended yet.
     Absent,
-    /// It was appended in the step before the next one, which sees where.
+    /// Just appended. The next step resolves its offset.
     Appended,
     /// At or before this offset.
     At(ReplOffset),
@@ -31,24 +31,24 @@ impl Mark {
         matches!(self, Mark::At(offset) if offset <= end)
     }
 
-    /// Whether it is on disk, which has the log up to `end`.
+    /// Whether the record is durable, given that the log is on disk up to `end`.
     fn is_on_disk(self, end: ReplOffset) -> bool {
         self.is_before(end) || planted(Plant::MoveDiskNotAwaited)
     }
 }
 
-/// One move, at the master of its target.
+/// The state of one move on the target's master.
 #[derive(Debug)]
 pub(super) struct Target {
     id: MoveId,
     begun: Move,
     from: Member,
     attempt: u32,
-    /// Up to where the source has told, once the whole snapshot is here.
+    /// The last offset received from the source. Set once the whole snapshot has arrived.
     upto: Option<ReplOffset>,
     snapshot: Mark,
     sealed: Mark,
-    /// What the source was told last.
+    /// The last progress report sent to the source.
     told: Option<(ReplOffset, bool, Millis)>,
     proposed: Option<Millis>,
 }
@@ -72,7 +72,7 @@ impl Target {
         StageKey { id: self.id, source_epoch: self.begun.source_epoch }
     }
 
-    /// The source's master connects. A connection of another epoch or run is not its.
+    /// Handles a connection from the source's master. Rejects any other epoch or incarnation.
     pub(super) fn on_open(
         &mut self,
         key: StageKey,
@@ -84,7 +84,7 @@ impl Target {
         if key != self.key() || from != self.from || attempt <= self.attempt {
             return false;
         }
-        // A copy that was sealed is under vote already: nothing may replace it.
+        // A sealed copy must not be replaced: its commit may already be proposed.
         if self.sealed != Mark::Absent {
             return false;
         }
@@ -97,7 +97,8 @@ impl Target {
         true
     }
 
-    /// A piece arrives; `empty`: without any effect. False: the connection is of no more use.
+    /// Handles a piece; `empty` means that it has no effects. Returns false if the connection must
+    /// be closed.
     pub(super) fn on_piece(
         &mut self,
         piece: Piece,
@@ -140,14 +141,14 @@ impl Target {
         true
     }
 
-    /// Called before every event: what was appended in the step before has its place by now.
+    /// Resolves the offsets of records appended in the previous step. Called before every event.
     pub(super) fn fix(&mut self, data: MoveData) {
         self.snapshot.fix(data);
         self.sealed.fix(data);
     }
 
-    /// After every event: tells the source how far it is, and proposes the commit when its time
-    /// has come.
+    /// Reports progress to the source, and proposes the commit when ready. Called after every
+    /// event.
     pub(super) fn settle(
         &mut self,
         now: Millis,
@@ -191,8 +192,8 @@ impl Target {
         }
     }
 
-    /// Rule 11: in in-sync mode whoever may be promoted holds all of it; else the snapshot, and what
-    /// followed may share the fate of any other tail.
+    /// Rule 11: in in-sync mode, every promotable replica must hold the whole copy. Otherwise the
+    /// snapshot suffices, and later writes can be lost like any other unreplicated tail.
     fn may_commit(&self, data: MoveData, config: &MoveConfig) -> bool {
         match self.sealed {
             Mark::Absent => false,

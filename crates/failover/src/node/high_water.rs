@@ -1,4 +1,4 @@
-//! How much of its log a master knows to be held by everybody who may succeed it.
+//! Tracks the log offset that all of a master's possible successors have acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use slotward_types::{Epoch, ReplOffset};
 
 use crate::plant::{Plant, planted};
 
-/// The high-water mark: whoever is promoted has the log up to there.
+/// The high-water mark: any promoted replica has the log up to this offset.
 ///
-/// Kept by the data plane, which hears acknowledgements first; the machine says whose copies count
-/// ([`NodeEffect::Await`]).
+/// Maintained by the data plane, which receives acknowledgements first. The state machine decides
+/// which replicas count ([`NodeEffect::Await`]).
 ///
 /// [`NodeEffect::Await`]: super::NodeEffect::Await
 #[derive(Debug, Default)]
@@ -21,8 +21,8 @@ pub struct HighWater {
 }
 
 impl HighWater {
-    /// The master of this epoch needs the copies of these members. Of a new epoch nothing is known
-    /// (rule 8).
+    /// Sets the replicas whose acknowledgements are required. A new epoch discards all earlier
+    /// acknowledgements (rule 8).
     pub fn set_awaited(&mut self, epoch: Epoch, members: Vec<Member>) {
         if epoch != self.epoch {
             self.epoch = epoch;
@@ -31,7 +31,7 @@ impl HighWater {
         self.awaited = members;
     }
 
-    /// A replica, on a link of this epoch, acknowledged the log up to here. Each speaks for itself.
+    /// Records an acknowledgement received on a link of this epoch. It counts only for its sender.
     pub fn on_ack(&mut self, epoch: Epoch, from: Member, offset: ReplOffset) {
         if epoch == self.epoch {
             let held = self.held.entry(from).or_default();
@@ -39,20 +39,20 @@ impl HighWater {
         }
     }
 
-    /// Whose copies count.
+    /// The replicas whose acknowledgements are required.
     pub fn awaited(&self) -> &[Member] {
         &self.awaited
     }
 
-    /// Up to where all of them hold the log; without end if nobody may succeed the master. It falls when
-    /// somebody is to join who lacks some of it.
+    /// The lowest offset acknowledged by the required replicas; `u64::MAX` if there are none.
+    /// Decreases when a lagging replica starts to join.
     pub fn mark(&self) -> ReplOffset {
         let held = |member| self.held.get(member).copied().unwrap_or(unheard());
         self.awaited.iter().map(held).min().unwrap_or(ReplOffset(u64::MAX))
     }
 }
 
-/// Of whom nothing was heard in this epoch, nothing is known.
+/// The offset assumed for a replica that has not acknowledged in this epoch.
 fn unheard() -> ReplOffset {
     if planted(Plant::InheritedHighWater) { ReplOffset(u64::MAX) } else { ReplOffset(0) }
 }

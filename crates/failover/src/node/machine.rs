@@ -1,7 +1,7 @@
 //! The data node's state machine.
 //!
-//! After every event [`NodeMachine::settle`] compares what the node does with what the topology and
-//! its own promises allow, raises the durable epoch first, and acts only when that is on disk.
+//! After every event, [`NodeMachine::settle`] reconciles the node's role with the topology and its
+//! own promises. It raises the epoch first, and acts only once that is durable.
 
 mod heartbeat;
 mod release;
@@ -29,27 +29,29 @@ use crate::plant::enforced;
 use crate::promise_for;
 use stop::Stopping;
 
-/// For how long all topologies that arrive may be outdated: a sentinel that starts replays its log.
+/// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
+/// its log.
 const BEHIND_GRACE: Millis = Millis(1000);
-/// For how long after it began to serve a master says at once that it has executed its first write.
+/// The period after a master starts serving in which its first write triggers an immediate
+/// heartbeat.
 const FIRST_WRITE_WAIT: Millis = Millis(10_000);
 
-/// What the node does.
+/// The node's current role and its state.
 #[derive(Debug)]
 enum Acting {
-    /// It is in no shard.
+    /// Not in a shard.
     Unassigned,
-    /// It serves nobody and follows nobody, until the log says what comes next.
+    /// Neither serving nor replicating, until the log decides the next epoch.
     Halted { halting: Option<HaltId> },
-    /// It follows.
+    /// Replicating from a master.
     Replica { epoch: Epoch, master: Member, host: String, port: u16, link: LinkState },
-    /// It is the master of this epoch.
+    /// Master in this epoch.
     Master(Mastership),
-    /// Its group was released: it is a plain server, and this machine has nothing to do any more.
+    /// The group was released: the node is a plain server and this state machine is inactive.
     Released,
 }
 
-/// What the topology and the promises let it do.
+/// The role that the topology and the node's promises allow.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Unassigned,
@@ -59,7 +61,7 @@ enum Verdict {
     Released,
 }
 
-/// A link to a master that the other side closed.
+/// A replication link that the master closed.
 #[derive(Debug)]
 struct Loss {
     epoch: Epoch,
@@ -67,9 +69,9 @@ struct Loss {
     port: u16,
     closed: Millis,
     probed: Millis,
-    /// What the last probe found.
+    /// Whether the last probe connected.
     reached: bool,
-    /// The master's process has ended.
+    /// The master's process has exited.
     gone: bool,
 }
 
@@ -79,63 +81,64 @@ pub struct NodeMachine {
     config: NodeConfig,
     started: Millis,
     topology: Option<Arc<Topology>>,
-    /// Since when the only topologies that arrive are outdated.
+    /// The time since which only stale topologies have arrived.
     behind_since: Option<Millis>,
-    /// Since when the sentinel that leads has an older version than this node.
+    /// The time since which the sentinel leader has had an older topology than this node.
     leader_behind_since: Option<Millis>,
-    /// What all sentinels support.
+    /// The features supported by all sentinels.
     features: Features,
     timing: Timing,
     voters: u32,
     sentinels: BTreeSet<SentinelId>,
-    /// What is on disk, and what is to be.
+    /// The state on disk. `wanted` is the state to persist.
     durable: NodeState,
     wanted: NodeState,
     persisting: Option<(PersistId, NodeState)>,
     acting: Acting,
-    /// The lease announced to the data plane; none while it refuses.
+    /// The lease announced to the data plane; `None` while writes are refused.
     announced: Option<(Epoch, Millis)>,
-    /// Whose copies the data plane was last told to wait for.
+    /// The required replicas last announced to the data plane.
     awaited: Option<(Epoch, Vec<Member>)>,
     /// The newest epoch whose master's history ours is a prefix of (rule 5).
     history_epoch: Epoch,
-    /// Per epoch: until when a master we acknowledged may count on it (rule 6).
+    /// For each epoch, the expiry time of our promise to its master (rule 6).
     promises: BTreeMap<Epoch, Millis>,
     loss: Option<Loss>,
-    /// Sentinels that asked for the present promise.
+    /// Sentinels waiting for a reply to the current prepare.
     asked: BTreeSet<SentinelId>,
     answered_gone: bool,
-    /// A promise to make once this node holds enough.
+    /// A promise deferred until this node has caught up.
     catching_up: Option<(SentinelId, Prepare, ReplOffset)>,
     seq: u64,
     sent: VecDeque<(u64, Epoch, Millis)>,
     beat_at: Millis,
     beat_now: bool,
-    /// The first write of a new master is awaited, which sentinels tell people of.
+    /// Set while waiting for a new master's first write, which sentinels record in the cluster
+    /// history.
     first_write: Option<FirstWrite>,
-    /// The in-sync set is to be looked at before the next heartbeat.
+    /// Re-evaluate the in-sync set without waiting for the next heartbeat.
     keep_now: bool,
     register_at: Millis,
     registering: Option<ProposalId>,
-    /// Whether the topology knows it as it is.
+    /// Whether the topology matches this node's registration.
     is_registered: bool,
     stopping: Option<Stopping>,
     stopped: bool,
-    /// The end of our history as a master who was deposed, until the log knows it.
+    /// Our final offset as a deposed master, kept until the log has recorded it.
     ended: Option<Ended>,
     ids: u64,
 }
 
-/// When a master began to serve.
+/// State for detecting a new master's first write.
 #[derive(Debug)]
 struct FirstWrite {
-    /// Where the last write before that ended.
+    /// The end offset of the last write before the master started serving.
     written: ReplOffset,
-    /// Until when the first one is told at once, and not with the next heartbeat.
+    /// Until this time, the first write triggers an immediate heartbeat.
     until: Millis,
 }
 
-/// Where this node's history as a master ended.
+/// This node's final offset as a master.
 #[derive(Debug)]
 struct Ended {
     shard: ShardId,
@@ -147,7 +150,7 @@ struct Ended {
 }
 
 impl NodeMachine {
-    /// A node that starts. It serves nobody until it has a topology.
+    /// Creates the state machine at node startup. The node does not serve until it has a topology.
     pub fn new(now: Millis, config: NodeConfig) -> Self {
         NodeMachine {
             started: now,
@@ -187,7 +190,7 @@ impl NodeMachine {
         }
     }
 
-    /// Takes one event in.
+    /// Processes one event.
     pub fn step(
         &mut self,
         now: Millis,
@@ -206,7 +209,8 @@ impl NodeMachine {
         self.watch_loss(now, effects);
         self.keep_set(now, data, effects);
         self.announce_lease(now, data, effects);
-        // After a lease that ended: what was executed under it is not answered by another term's set.
+        // Must follow `announce_lease`, so that another term's in-sync set cannot release replies
+        // to writes made under an expired lease.
         self.announce_awaited(effects);
         self.register(now, effects);
         self.report_end(now, effects);
@@ -216,7 +220,7 @@ impl NodeMachine {
         self.check(before);
     }
 
-    /// Until then the passing of time alone changes nothing: it needs no [`NodeEvent::Tick`].
+    /// The time until which no [`NodeEvent::Tick`] is needed.
     pub fn idle_until(&self) -> Millis {
         let acts = match &self.acting {
             Acting::Unassigned | Acting::Released => true,
@@ -242,13 +246,13 @@ impl NodeMachine {
         }
     }
 
-    /// Whose history this node's data are, and the newest epoch in it: to be kept with the data, and
-    /// given to the machine of the next run ([`NodeConfig::history_epoch`]) if it is in the same shard.
+    /// The shard and newest epoch of this node's data. Persist them with the data, and pass the
+    /// epoch to the next incarnation ([`NodeConfig::history_epoch`]) if it is in the same shard.
     pub fn history(&self) -> (Option<ShardId>, Epoch) {
         (self.wanted.shard, self.history_epoch)
     }
 
-    /// What it does at present.
+    /// The current role.
     pub fn role(&self) -> NodeRole {
         match &self.acting {
             Acting::Unassigned | Acting::Released => NodeRole::Unassigned,
@@ -258,7 +262,7 @@ impl NodeMachine {
         }
     }
 
-    /// The epoch it acts in; 0 if it does not.
+    /// The epoch in which the node acts as master or replica; otherwise 0.
     pub fn epoch(&self) -> Epoch {
         match &self.acting {
             Acting::Replica { epoch, .. } => *epoch,
@@ -267,27 +271,28 @@ impl NodeMachine {
         }
     }
 
-    /// Until when, and in which epoch, it accepts writes; none if it refuses.
+    /// The epoch and expiry time of the write lease; `None` if writes are refused.
     pub fn serving(&self) -> Option<(Epoch, Millis)> {
         self.announced
     }
 
-    /// Who it is.
+    /// This node's id and incarnation.
     pub fn member(&self) -> Member {
         self.config.registration.member
     }
 
-    /// The topology it has.
+    /// The current topology.
     pub fn topology(&self) -> Option<&Arc<Topology>> {
         self.topology.as_ref()
     }
 
-    /// What all sentinels support, as the last one to answer has said.
+    /// The features supported by all sentinels, according to the latest acknowledgement.
     pub fn features(&self) -> Features {
         self.features
     }
 
-    /// Whether the sentinels know less than this node: their folders were lost, or restored from old copies.
+    /// Whether the sentinels' topology is older than this node's, because their directories were
+    /// lost or restored from old backups.
     pub fn is_ahead(&self, now: Millis) -> bool {
         let mut since = self.behind_since.into_iter().chain(self.leader_behind_since);
         since.any(|since| now.since(since) >= BEHIND_GRACE)
@@ -306,7 +311,7 @@ impl NodeMachine {
         self.ids
     }
 
-    /// What must hold after every step.
+    /// Asserts the invariants that hold after every step.
     fn check(&self, before: NodeState) {
         assert!(
             self.wanted.shard != before.shard || self.wanted.epoch >= before.epoch,
@@ -352,7 +357,8 @@ impl NodeMachine {
             }
             NodeEvent::SentinelDown(id) => {
                 self.sentinels.remove(&id);
-                // It may take the end of the stream for ours, so its acknowledgements count no more.
+                // The sentinel may conclude that this process has exited, so its acknowledgements
+                // no longer count.
                 if let Acting::Master(master) = &mut self.acting {
                     master.on_sentinel_down(id);
                 }
@@ -386,7 +392,8 @@ impl NodeMachine {
             NodeEvent::LeaseAck(ack) => {
                 if let Acting::Master(master) = &mut self.acting {
                     master.on_replica_ack(now, data.offset, ack);
-                    // Until it may succeed, a failover would find nobody: not at the next heartbeat.
+                    // Do not wait for the next heartbeat: until the replica is in the set, a
+                    // failover may have no candidate.
                     self.keep_now |= !topology_has(self.topology.as_deref(), ack.from);
                 }
             }
@@ -414,9 +421,10 @@ impl NodeMachine {
         match message {
             ToNode::Ack(ack) => self.on_ack(now, ack),
             ToNode::Topology(topology) => self.on_topology(now, topology, effects),
-            // For the shell, which shows it.
+            // Only displayed, by the I/O layer.
             ToNode::Health(_) => {}
-            // The verdict of sentinels with an outdated log would be ignored, and the node halted for good.
+            // A decision by sentinels with a stale log would be ignored, leaving the node halted
+            // forever.
             ToNode::Prepare(_) if self.is_ahead(now) => {}
             ToNode::Prepare(prepare) => self.on_prepare(data, from, prepare, effects),
         }
@@ -436,7 +444,8 @@ impl NodeMachine {
         }
 
         let Acting::Master(master) = &mut self.acting else { return };
-        // Rule 8: only what was sent in this epoch, by this run, and acknowledged in it.
+        // Rule 8: count only heartbeats that this incarnation sent, and that were acknowledged, in
+        // this epoch.
         let sent =
             self.sent.iter().find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
         if let (Some(epoch), Some(&(_, _, sent))) = (ack.lease, sent)
@@ -451,14 +460,16 @@ impl NodeMachine {
         if version > Some(topology.version) {
             return;
         }
-        // Acting on it would serve slots that have moved away, and discard those that have arrived.
+        // Acting on a stale topology would serve slots that have moved away and discard slots that
+        // have arrived.
         let known = self.topology.as_ref().or(self.config.last_topology.as_ref());
         let is_placed = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
         if known.filter(is_placed).is_some_and(|known| topology.is_behind(known)) {
             self.behind_since.get_or_insert(now);
             return;
         }
-        // Only now: a restored log may have reached the same version by other entries.
+        // Must follow the check above: a restored log may reach the same version through different
+        // entries.
         if version == Some(topology.version) {
             return;
         }
@@ -519,8 +530,8 @@ impl NodeMachine {
         }
     }
 
-    /// The other side closed the link and nobody has taken a connection since: after the reconnect
-    /// wait that means its process has ended (the fast path).
+    /// Fast path: if the master closed the link and accepts no connection for `reconnect_wait`, its
+    /// process has exited.
     fn watch_loss(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let wait = self.timing.reconnect_wait;
         let Some(loss) = self.loss.as_mut().filter(|loss| !loss.gone) else { return };
@@ -542,8 +553,8 @@ impl NodeMachine {
         }
     }
 
-    /// The master's clock arrived on the link: what we answer is also a promise, which counts from
-    /// this receipt (rule 2).
+    /// Handles the master's lease ping. The reply is also a promise, measured from the time of
+    /// receipt (rule 2).
     fn on_lease_ping(
         &mut self,
         now: Millis,
@@ -556,7 +567,7 @@ impl NodeMachine {
         if ping.epoch != *epoch || ping.from != *master || self.wanted.epoch > ping.epoch {
             return;
         }
-        // It steps back in order to stop, and would be taken in again.
+        // A stopping replica is leaving the in-sync set; acknowledging would add it again.
         if self.stopping.is_some() {
             return;
         }
@@ -573,8 +584,8 @@ impl NodeMachine {
         self.plant_acks_of_others(ack, effects);
     }
 
-    /// "Promise this epoch." What is older than what the topology says is not answered: the heartbeats tell the leader
-    /// where we are.
+    /// Handles a prepare. Epochs that the topology has already reached are ignored: heartbeats
+    /// report our epoch to the leader.
     fn on_prepare(
         &mut self,
         data: DataPlane,
@@ -601,8 +612,9 @@ impl NodeMachine {
         self.promise(from, prepare, effects);
     }
 
-    /// A later promise includes this one. The log is that far behind only after it was restored or rebuilt; without an
-    /// answer it would never find a master. Once it has one, confirmations raise the epoch to the promised one (rule 7).
+    /// Replies to a prepare that a later promise already covers. The log is this far behind only
+    /// after a restore or rebuild, and without a reply it would never elect a master. Once it has
+    /// one, confirmations raise the epoch to the promised one (rule 7).
     fn answer_older_prepare(
         &self,
         data: DataPlane,
@@ -633,7 +645,7 @@ impl NodeMachine {
         }
     }
 
-    /// Stops what the node does in older epochs, for good (rule 7), and has the promise written.
+    /// Permanently stops acting in older epochs (rule 7) and schedules the promise to be persisted.
     fn promise(&mut self, from: SentinelId, prepare: Prepare, effects: &mut Vec<NodeEffect>) {
         self.catching_up = None;
         let promised = NodeState { shard: Some(prepare.shard), epoch: prepare.epoch };
@@ -646,7 +658,7 @@ impl NodeMachine {
         self.halt(effects);
     }
 
-    /// The one place where the epoch to be kept on disk changes: within a shard it only rises.
+    /// The only place that changes the epoch to persist. Within a shard it never decreases.
     fn raise(&mut self, state: NodeState) {
         assert!(
             state.shard != self.wanted.shard || state.epoch >= self.wanted.epoch,
@@ -654,7 +666,7 @@ impl NodeMachine {
             self.wanted
         );
         if state.shard != self.wanted.shard {
-            // Another shard's epochs say nothing about the history of this one.
+            // Epochs of different shards are not comparable.
             self.history_epoch = Epoch(0);
             self.loss = None;
         }
@@ -665,7 +677,7 @@ impl NodeMachine {
         if matches!(self.acting, Acting::Halted { .. }) {
             return;
         }
-        // The halt gives up the lease, once what was executed under it has been answered.
+        // The halt gives up the lease after replying to the commands executed under it.
         self.announced = None;
         let id = HaltId(self.next_id());
         self.acting = Acting::Halted { halting: Some(id) };
@@ -679,7 +691,7 @@ impl NodeMachine {
         }
     }
 
-    /// What the topology and the promises let the node do now.
+    /// Returns the role that the topology and the node's promises currently allow.
     fn verdict(&self) -> Verdict {
         let Some(topology) = &self.topology else { return Verdict::Wait };
         if self.released().is_some() {
@@ -688,10 +700,10 @@ impl NodeMachine {
         let member = self.member();
         match topology.nodes.get(&member.node) {
             Some(node) if node.incarnation == member.incarnation => {}
-            // Not (yet) registered in this run.
+            // This incarnation is not registered yet.
             Some(_) => return Verdict::Wait,
-            // A plain node belongs to a shard as soon as it has registered, and keeps its place in the history that it
-            // followed until then. A cluster's node that was forgotten is in no shard.
+            // A plain node joins a shard as soon as it registers, and keeps its replication
+            // position until then. A forgotten cluster node is in no shard.
             None if self.config.registration.kind != NodeKind::Cluster => return Verdict::Wait,
             None => return Verdict::Unassigned,
         }
@@ -714,12 +726,12 @@ impl NodeMachine {
         }
     }
 
-    /// Brings what the node does in line with the verdict: first the epoch to disk, then the act.
+    /// Transitions to the desired role: persists the epoch first, then acts.
     fn settle(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let verdict = self.verdict();
         let still_master =
             matches!((&self.acting, &verdict), (Acting::Master(_), Verdict::Master { .. }));
-        // A master whose group is released goes on: see `release`.
+        // A master whose group is released keeps serving: see `release`.
         if !still_master && verdict != Verdict::Released {
             self.refuse(effects);
         }
@@ -798,7 +810,7 @@ impl NodeMachine {
         effects.push(NodeEffect::BecomeMaster { epoch });
     }
 
-    /// Answers who asked for the promise: when it is on disk and nothing moves any more.
+    /// Replies to pending prepares, once the promise is durable and the data plane has halted.
     fn answer_prepare(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         if self.asked.is_empty() && (self.answered_gone || self.loss.is_none()) {
             return;
@@ -820,7 +832,7 @@ impl NodeMachine {
             was_master: self.shard().is_some_and(|known| known.master == self.member()),
         };
         if master_gone && !self.answered_gone {
-            // News for whoever asked before.
+            // Also update the sentinels that already received a reply.
             self.answered_gone = true;
             self.asked.clear();
             effects.push(NodeEffect::Broadcast(ToSentinel::Prepared(prepared)));
@@ -831,7 +843,8 @@ impl NodeMachine {
         }
     }
 
-    /// As a master: begin a new shard's service, and keep the in-sync set, once per heartbeat.
+    /// On a master, once per heartbeat: proposes that a new shard start serving, and maintains the
+    /// in-sync set.
     fn keep_set(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let due = now >= self.beat_at || self.beat_now || std::mem::take(&mut self.keep_now);
         let Some(topology) = self.topology.clone().filter(|_| due) else { return };
@@ -858,8 +871,8 @@ impl NodeMachine {
         effects.extend(entry.map(|entry| NodeEffect::Propose(id, entry)));
     }
 
-    /// Tells the data plane what the lease has become. Writes are accepted only by a master whose
-    /// shard may serve, whose own promises have run out, and whose lease runs (rules 2, 3, 6).
+    /// Notifies the data plane of lease changes. A master accepts writes only if its shard may
+    /// serve, its own promises have expired and its lease is valid (rules 2, 3, 6).
     fn announce_lease(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let until = match (&self.acting, self.shard()) {
             (Acting::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
@@ -871,8 +884,12 @@ impl NodeMachine {
         };
         if let Some((epoch, until)) = until {
             let longest = now + self.timing.lease;
-            enforced!(2, until <= longest || until == FOR_EVER, "a lease beyond its length");
-            enforced!(6, now >= self.promises_end(epoch), "a lease while own promises run");
+            enforced!(
+                2,
+                until <= longest || until == FOR_EVER,
+                "lease exceeds the configured duration"
+            );
+            enforced!(6, now >= self.promises_end(epoch), "lease held before own promises expired");
         }
         match (until.filter(|&(_, until)| until > now), self.announced) {
             (None, Some(_)) => self.refuse(effects),
@@ -918,7 +935,7 @@ impl NodeMachine {
         self.voters as usize / 2 + 1
     }
 
-    /// Registers, until the topology knows this run of this node at this address.
+    /// Retries registration until the topology has this incarnation at this address.
     fn register(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let wanted = &self.config.registration;
         let known = self.topology.as_ref().and_then(|all| all.nodes.get(&wanted.member.node));
@@ -935,7 +952,7 @@ impl NodeMachine {
         effects.push(NodeEffect::Propose(id, Entry::Register(self.config.registration.clone())));
     }
 
-    /// A deposed master has the log know where its history ended, until it does.
+    /// On a deposed master, proposes its final offset until the log has recorded it.
     fn report_end(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let (me, patience) = (self.member(), self.timing.down_after);
         let Some(ended) = &self.ended else { return };
@@ -961,7 +978,7 @@ impl NodeMachine {
     fn on_failover_wished(&mut self, mode: FailoverMode, effects: &mut Vec<NodeEffect>) {
         let may_ask = match self.role() {
             NodeRole::Replica => true,
-            // It has answered a failover that found no successor, or is a master that has restarted.
+            // The node promised in a failover that found no successor, or is a restarted master.
             NodeRole::Halted => mode == FailoverMode::Takeover,
             NodeRole::Master | NodeRole::Unassigned => false,
         };
@@ -972,12 +989,12 @@ impl NodeMachine {
     }
 }
 
-/// Whether the member may succeed in its shard already.
+/// Whether the member is already in its shard's in-sync set.
 fn topology_has(topology: Option<&Topology>, member: Member) -> bool {
     topology
         .and_then(|topology| topology.shard_of(member.node))
         .is_some_and(|shard| shard.in_sync.members.contains(&member))
 }
 
-// A lease that never ends must not be added to.
+// Adding to an infinite lease would overflow.
 const _: () = assert!(FOR_EVER.0 == u64::MAX);

@@ -1,4 +1,4 @@
-//! What a master keeps while it is one: acknowledgements, its lease, and who may succeed it.
+//! A master's per-epoch state: acknowledgements, lease and in-sync set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,51 +10,52 @@ use crate::entry::{Entry, Rejected};
 use crate::message::{LeaseAck, SentinelId};
 use crate::plant::{Plant, enforced, planted};
 
-/// How long the master of a new shard waits for the replicas that it had. Its clients wait with it.
+/// Maximum time that a new shard's master waits for its previous replicas. Clients are blocked
+/// meanwhile.
 const FOLLOWERS_WAIT: Millis = Millis(800);
-/// Without end.
+/// A lease that never expires.
 pub(super) const FOR_EVER: Millis = Millis(u64::MAX);
 
 /// A replica's last acknowledgement.
 #[derive(Debug, Clone, Copy)]
 struct Held {
-    /// The master's clock when it asked.
+    /// The time the ping was sent, on the master's clock.
     sent: Millis,
-    /// The master's clock when the answer came.
+    /// The time the acknowledgement arrived, on the master's clock.
     came: Millis,
     offset: ReplOffset,
-    /// How much it lacked when the answer came.
+    /// The replica's lag when the acknowledgement arrived.
     lag_bytes: u64,
-    /// Where the log ended when the answer came.
+    /// The end of the log when the acknowledgement arrived.
     log_end: ReplOffset,
-    /// When it last had all that there was, as far as answers tell.
+    /// The last time the replica is known to have been caught up.
     kept_up: Millis,
 }
 
 impl Held {
-    /// When it was last as it should be: heard, and, if others wait for it, not behind.
+    /// The last time the replica was healthy: responsive and, in in-sync mode, caught up.
     fn seen(&self, in_sync: bool) -> Millis {
         if in_sync { self.kept_up } else { self.came }
     }
 }
 
-/// Rule 2: a lease counts from the question. One that counted from the answer would outlive the promise on the other
-/// side.
+/// Rule 2: a lease starts when the request is sent. Starting at the reply would let it outlive the
+/// peer's promise.
 fn lease_begins(sent: Millis, came: Millis) -> Millis {
     if planted(Plant::LeaseFromReceipt) { came } else { sent }
 }
 
-/// Rule 10: whether a master gives up what it was acknowledged over a stream when that ends.
+/// Rule 10: whether a master discards a stream's acknowledgements when the stream closes.
 fn ends_with_stream() -> bool {
     !planted(Plant::LeaseOutlivesStream)
 }
 
-/// Rule 3: whether a member's promise is needed before the log has taken it into the set.
+/// Rule 3: whether a member's promise is required before its addition to the set is committed.
 fn is_needed_when_proposed() -> bool {
     !planted(Plant::ProposedNotNeeded)
 }
 
-/// Rule 3: until when all of them have promised not to serve.
+/// Rule 3: the time until which all replicas have promised not to serve.
 fn common_lease(mut leases: impl Iterator<Item = Millis>) -> Millis {
     if planted(Plant::AnyReplica) {
         return leases.max().unwrap_or(FOR_EVER);
@@ -63,17 +64,17 @@ fn common_lease(mut leases: impl Iterator<Item = Millis>) -> Millis {
     leases.try_fold(FOR_EVER, least).unwrap_or(Millis(0))
 }
 
-/// Within this time who lives and follows has acknowledged.
+/// The time within which a healthy replica is expected to acknowledge.
 fn soon(topology: &Topology) -> Millis {
     Millis(topology.timing.heartbeat.0 * 3)
 }
 
-/// Changes of the in-sync set that were proposed and on which the log has not spoken.
+/// Proposed in-sync set changes whose outcome is not known yet.
 #[derive(Debug)]
 struct Pending {
     /// The version they would change. Only one proposal per version can be applied.
     version: u64,
-    /// Everybody that any of them names (rule 3: needed from the proposal on).
+    /// The union of all proposed members (rule 3: required as soon as they are proposed).
     members: BTreeSet<Member>,
     last: ProposalId,
     proposed: Millis,
@@ -81,20 +82,20 @@ struct Pending {
     unknown: bool,
 }
 
-/// One term of one master: begins with its epoch and is dropped with it, so that acknowledgements
-/// count per epoch and per run (rule 8).
+/// One term of one master. Created and dropped with its epoch, so acknowledgements count per epoch
+/// and incarnation (rule 8).
 #[derive(Debug)]
 pub(super) struct Mastership {
     pub(super) epoch: Epoch,
     me: Member,
     began: Millis,
-    /// When the promises that this node made to earlier masters have run out (rule 6).
+    /// The expiry time of this node's promises to earlier masters (rule 6).
     pub(super) serve_from: Millis,
     /// Per sentinel, when the newest acknowledged heartbeat was sent.
     sentinels: BTreeMap<SentinelId, Millis>,
     replicas: BTreeMap<Member, Held>,
-    /// Replicas about to be proposed, and the offset that each must hold before: where the log ended once
-    /// nothing was acknowledged without it any more. That is not known before the next step.
+    /// Replicas about to be proposed, each with the offset that it must reach first: the end of the
+    /// log when its acknowledgements became required. The offset is unknown until the next step.
     joining: BTreeMap<Member, Option<ReplOffset>>,
     pending: Option<Pending>,
     /// The proposal to begin to serve a new shard.
@@ -116,7 +117,7 @@ impl Mastership {
         }
     }
 
-    /// A sentinel acknowledged the heartbeat that was sent then, in this epoch.
+    /// Records a sentinel's acknowledgement of the heartbeat sent at `sent` in this epoch.
     pub(super) fn on_sentinel_ack(&mut self, now: Millis, sentinel: SentinelId, sent: Millis) {
         let from = lease_begins(sent, now);
         enforced!(2, from <= sent, "a lease that counts from receipt");
@@ -124,22 +125,24 @@ impl Mastership {
         *newest = from.max(*newest);
     }
 
-    /// The stream to a sentinel ended. It may take that for the end of this process, and waive what
-    /// it has promised: a master gives a lease up before it closes a stream.
+    /// Drops a sentinel's acknowledgement when its stream closes. The sentinel may conclude that
+    /// this process has exited and waive its promise, so a master gives up a lease before closing a
+    /// stream.
     pub(super) fn on_sentinel_down(&mut self, sentinel: SentinelId) {
         if ends_with_stream() {
             self.sentinels.remove(&sentinel);
         }
     }
 
-    /// The same for the link of a replica, if this node closed it.
+    /// Drops a replica's acknowledgement when this node closes its link.
     pub(super) fn on_replica_gone(&mut self, member: Member, epoch: Epoch) {
         if epoch == self.epoch && ends_with_stream() {
             self.replicas.remove(&member);
         }
     }
 
-    /// A replica acknowledged on its link. Only what it was asked in this epoch, by this run, counts.
+    /// Records a replica's acknowledgement. Only replies to pings from this epoch and incarnation
+    /// count.
     pub(super) fn on_replica_ack(&mut self, now: Millis, own: ReplOffset, ack: LeaseAck) {
         if ack.epoch != self.epoch || ack.sent > now {
             return;
@@ -158,9 +161,9 @@ impl Mastership {
         held.log_end = own;
     }
 
-    /// Whose promises and acknowledgements the master needs (rule 3): the set it knows to be
-    /// committed, which still holds whoever was removed until it learns of that, and everybody
-    /// whom it has proposed or is about to.
+    /// The replicas whose promises and acknowledgements are required (rule 3): the last known
+    /// committed set, including members whose removal has not been seen yet, plus all proposed and
+    /// joining members.
     pub(super) fn needed<'a>(&'a self, shard: &'a Shard) -> impl Iterator<Item = Member> + 'a {
         let pending = self.pending.iter().flat_map(|pending| pending.members.iter());
         let joining = pending.chain(self.joining.keys()).filter(|_| is_needed_when_proposed());
@@ -168,7 +171,7 @@ impl Mastership {
         all.copied().filter(|&member| member != self.me)
     }
 
-    /// Until when nobody else may accept writes, as far as this node knows.
+    /// The time until which no other node can accept writes, as far as this node knows.
     ///
     /// With `stale_failover` every replica is a possible successor, so their promises count only if all are in the set.
     pub(super) fn lease_until(
@@ -185,7 +188,7 @@ impl Mastership {
         from_sentinels.max(self.replica_lease(shard, timing))
     }
 
-    /// A majority of the sentinels acknowledged heartbeats sent within the lease.
+    /// The expiry time of the lease granted by a majority of sentinels.
     fn sentinel_lease(&self, timing: &Timing, majority: usize) -> Millis {
         let mut sent: Vec<Millis> = self.sentinels.values().copied().collect();
         sent.sort_unstable_by(|a, b| b.cmp(a));
@@ -195,8 +198,8 @@ impl Mastership {
         }
     }
 
-    /// Every in-sync replica did, each promising not to serve meanwhile. A master that nobody
-    /// may succeed holds this lease for ever.
+    /// The expiry time of the lease granted by the promises of all in-sync replicas. It never
+    /// expires if the master has no possible successor.
     fn replica_lease(&self, shard: &Shard, timing: &Timing) -> Millis {
         let lease_of = |member: Member| match self.replicas.get(&member) {
             Some(held) => held.sent + timing.lease,
@@ -205,8 +208,8 @@ impl Mastership {
         common_lease(self.needed(shard).map(lease_of))
     }
 
-    /// Whether somebody follows who may succeed, or will once it has been taken into the set (a
-    /// graceful stop finds a successor).
+    /// Whether a live replica is promotable, or will be once added to the in-sync set, so that a
+    /// graceful shutdown can hand over.
     pub(super) fn has_successor(&self, now: Millis, topology: &Topology, shard: &Shard) -> bool {
         let recent = |member: &Member| {
             self.replicas
@@ -217,9 +220,10 @@ impl Mastership {
         nodes.filter(|node| node.priority > 0).any(|node| recent(&node.member()))
     }
 
-    /// The topology moved on: a changed set settles what was proposed for the version before.
+    /// Handles a new topology. A new set version resolves all proposals for the previous one.
     pub(super) fn on_topology(&mut self, set_before: &BTreeSet<Member>, shard: &Shard) {
-        // A member that has stepped back must not join again by its last acknowledgement: writes would wait for it.
+        // A member that left must not rejoin based on its last acknowledgement: writes would wait
+        // for it.
         for left in set_before.difference(&shard.in_sync.members) {
             self.replicas.remove(left);
         }
@@ -229,7 +233,7 @@ impl Mastership {
         self.joining.retain(|member, _| !shard.in_sync.members.contains(member));
     }
 
-    /// The log spoke on a proposal, or did not.
+    /// Handles a proposal's outcome, which may be unknown.
     pub(super) fn on_proposed(&mut self, id: ProposalId, outcome: &Outcome) {
         if self.first_serve.is_some_and(|(first, _)| first == id) && *outcome != Outcome::Applied {
             self.first_serve = None;
@@ -238,20 +242,20 @@ impl Mastership {
             return;
         };
         match outcome {
-            // The topology that follows settles it.
+            // The next topology resolves the proposal.
             Outcome::Applied | Outcome::Rejected(Rejected::StaleVersion(_)) => {}
             Outcome::Rejected(_) if !pending.unknown => self.pending = None,
             Outcome::Rejected(_) | Outcome::Unknown => pending.unknown = true,
         }
     }
 
-    /// Whether the master of a new shard waits for more replicas that followed it before: as long as it has not served,
-    /// any member may take its place, and once it has, only one of the in-sync set.
+    /// Whether a new shard's master is still waiting for its previous replicas. Any member can
+    /// replace it before it has served, but only in-sync members afterwards.
     pub(super) fn awaits(&self, now: Millis, shard: &Shard, followers: usize) -> bool {
         shard.in_sync.members.len() <= followers && now.since(self.began) < FOLLOWERS_WAIT
     }
 
-    /// What to propose about the in-sync set now, if anything. Called once per heartbeat.
+    /// Returns the in-sync set change to propose, if any. Called once per heartbeat.
     pub(super) fn propose_set(
         &mut self,
         now: Millis,
@@ -287,13 +291,13 @@ impl Mastership {
         })
     }
 
-    /// Whether somebody was called to join of whom it is not known what it must hold.
+    /// Whether a joining replica has no target offset yet.
     pub(super) fn has_called(&self) -> bool {
         self.joining.values().any(Option::is_none)
     }
 
-    /// Who joins: registered runs of members that acknowledge, closely behind. From now on they are
-    /// needed, and once they hold what was acknowledged before that, they are proposed.
+    /// Selects the replicas to add: registered incarnations that acknowledge with little lag. They
+    /// are required from now on, and proposed once they hold all previously acknowledged writes.
     fn choose_joining(
         &mut self,
         now: Millis,
@@ -312,7 +316,7 @@ impl Mastership {
         self.joining.retain(|member, _| fit(member, replicas));
         for node in shard.replicas().filter_map(|id| topology.nodes.get(&id)) {
             let member = node.member();
-            // Who is never to be promoted would only be one more to wait for.
+            // A replica that can never be promoted would only add latency.
             if node.priority > 0
                 && !shard.in_sync.members.contains(&member)
                 && fit(&member, &self.replicas)
@@ -322,10 +326,9 @@ impl Mastership {
         }
     }
 
-    /// The set as it should be: without runs that ended, members that left, and those that have not
-    /// acknowledged for as long as makes a node down; with those that have joined. While replies wait
-    /// for the whole set, also without those that lag for as long, and without a predecessor that has
-    /// failed.
+    /// The desired in-sync set. Adds caught-up joiners, and removes old incarnations, departed
+    /// members and those silent for `down_after`. In in-sync mode, also removes members that lag
+    /// for that long, and a failed predecessor.
     fn wanted_set(
         &self,
         now: Millis,
@@ -333,7 +336,8 @@ impl Mastership {
         shard: &Shard,
         in_sync: bool,
     ) -> BTreeSet<Member> {
-        // Who handed over, and so said where his history ends, follows in a moment. Any other has failed.
+        // A predecessor with an exact cut handed over and will reconnect shortly. Any other has
+        // failed.
         let deposed = shard.last_takeover().filter(|last| in_sync && last.epoch == self.epoch);
         let grace =
             |takeover: &Takeover| if takeover.cut.exact { soon(topology) } else { Millis(0) };

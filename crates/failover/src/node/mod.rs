@@ -16,31 +16,31 @@ use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 use crate::entry::{Entry, Registration, Rejected};
 use crate::message::{FailoverMode, LeaseAck, LeasePing, SentinelId, ToNode, ToSentinel};
 
-/// Names a write to disk, so that its end can be told.
+/// Identifies a disk write, to match its completion event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct PersistId(pub u64);
 
-/// Names a proposal, so that its outcome can be told.
+/// Identifies a proposal, to match its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ProposalId(pub u64);
 
-/// Names an order to halt, so that its end can be told.
+/// Identifies a halt request, to match its completion event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct HaltId(pub u64);
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// Committed and applied.
     Applied,
-    /// Committed, and refused when its turn came.
+    /// Committed, but rejected when applied.
     Rejected(Rejected),
-    /// Nobody can say: it may still be applied, or never.
+    /// The entry may or may not be applied later.
     Unknown,
 }
 
-/// What a node keeps on disk besides its id and its incarnation: the highest epoch it has seen or
-/// promised, and in which shard (ids of shards are never used twice).
+/// A node's durable state besides its id and incarnation: the highest epoch it has seen or
+/// promised, and that epoch's shard (shard ids are never reused).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeState {
     /// The shard.
@@ -49,51 +49,52 @@ pub struct NodeState {
     pub epoch: Epoch,
 }
 
-/// What a node is told at its start.
+/// A node's startup configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// How it registers; `member.incarnation` has been raised and persisted for this start.
+    /// The node's registration. `member.incarnation` is already incremented and persisted.
     pub registration: Registration,
-    /// How many sentinels it was told of; 0 makes it its own authority, which needs no lease.
+    /// The number of configured sentinels. With 0, the node is its own authority and needs no
+    /// lease.
     pub sentinels: u32,
-    /// What it kept.
+    /// The state loaded from disk.
     pub state: NodeState,
     /// The newest epoch of the data it still holds; 0 if it starts empty.
     pub history_epoch: Epoch,
-    /// How much a replica may lack and yet be proposed for the in-sync set.
+    /// Maximum lag at which a replica is proposed for the in-sync set.
     pub lag_bytes_max: u64,
-    /// How long a graceful stop waits for a successor.
+    /// Maximum time that a graceful shutdown waits for a successor.
     pub stop_wait: Millis,
-    /// How many replicas followed this node when it was taken over. The master of a new shard waits for a moment
-    /// until they may succeed it, so that it never serves without successors.
+    /// The number of replicas this node had when it was taken over. A new shard's master waits
+    /// briefly for them to become promotable, so that it does not serve without successors.
     pub followers: usize,
-    /// The last topology that an earlier run accepted. One that is behind it is ignored.
+    /// The last topology accepted by an earlier incarnation. Topologies behind it are ignored.
     pub last_topology: Option<Arc<Topology>>,
 }
 
-/// What happens to a node.
+/// An input to the node's state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEvent {
-    /// Time passes; at least four times per heartbeat interval.
+    /// A timer tick, at least four times per heartbeat interval.
     Tick,
     /// A stream to this sentinel was opened.
     SentinelUp(SentinelId),
     /// The stream to this sentinel ended.
     SentinelDown(SentinelId),
-    /// A sentinel says.
+    /// A message from a sentinel.
     FromSentinel(SentinelId, ToNode),
-    /// What was to be persisted is on disk.
+    /// The state is now durable.
     Persisted(PersistId),
-    /// What became of a proposal.
+    /// The outcome of a proposal.
     Proposed(ProposalId, Outcome),
-    /// Following or serving has stopped as ordered; nothing more will be applied.
+    /// Replication or serving has halted as requested; nothing more will be applied.
     Halted(HaltId),
-    /// The data plane was master in this epoch and has been made to follow: nothing was executed
-    /// after this offset, and what is there beyond the new master's history is discarded now.
+    /// The data plane was demoted from master of this epoch. It executed nothing after this offset,
+    /// and now discards anything beyond the new master's history.
     HistoryEnded {
         /// The epoch.
         epoch: Epoch,
-        /// Where its log ended.
+        /// The final log offset.
         end: ReplOffset,
     },
     /// The link to the master of this epoch has synchronised: our history is a prefix of its.
@@ -101,55 +102,56 @@ pub enum NodeEvent {
         /// The epoch in which the handshake was made.
         epoch: Epoch,
     },
-    /// A full synchronisation with the master of this epoch has begun.
+    /// A full sync with the master of this epoch has started.
     LinkSyncing {
         /// The epoch in which the handshake was made.
         epoch: Epoch,
     },
-    /// The link to the master ended, or could not be made.
+    /// The link to the master was lost or could not be established.
     LinkDown {
-        /// Whether it was there and the other side closed it.
+        /// Whether the master closed an established link.
         closed: bool,
     },
-    /// A connection to the master's address was tried: whether anybody took it.
+    /// The result of a connection attempt to the master's address.
     MasterProbed {
-        /// Which epoch's master.
+        /// The probed master's epoch.
         epoch: Epoch,
         /// Whether the connection was accepted.
         reached: bool,
     },
-    /// As a replica: the master's clock arrived on the link.
+    /// As a replica: a lease ping arrived from the master.
     LeasePing(LeasePing),
     /// As a master: a replica acknowledged on its link.
     LeaseAck(LeaseAck),
-    /// As a master: this node has closed the link of a replica, which may take that for our end.
+    /// As a master: this node closed a replica's link, so the replica may conclude that we have
+    /// exited.
     ReplicaGone {
         /// The replica.
         member: Member,
         /// The epoch of the link.
         epoch: Epoch,
     },
-    /// From now on the node is to be known like this: the same run of it, elsewhere.
+    /// The node's announced registration changed within the same incarnation.
     Announced(Box<Registration>),
-    /// `CLUSTER FAILOVER` was said to this replica.
+    /// This replica received `CLUSTER FAILOVER`.
     FailoverWished(FailoverMode),
-    /// The process is asked to stop (`SIGTERM`).
+    /// Shutdown was requested (`SIGTERM`).
     StopWished,
-    /// It is not to stop after all. A hand-over that has begun goes on.
+    /// Shutdown was aborted. A handover in progress continues.
     StopCancelled,
 }
 
-/// What a node is to do. Every effect may be performed at once: the machine holds back what must
-/// wait for the disk.
+/// An output of the node's state machine. Effects may be executed immediately: the machine delays
+/// any that depend on a disk write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEffect {
-    /// Write and sync, then say [`NodeEvent::Persisted`].
+    /// Write and fsync, then report [`NodeEvent::Persisted`].
     Persist(PersistId, NodeState),
     /// Send to every sentinel with an open stream.
     Broadcast(ToSentinel),
     /// Send to this sentinel.
     Send(SentinelId, ToSentinel),
-    /// Put before the sentinels, then say [`NodeEvent::Proposed`].
+    /// Propose to the sentinels, then report [`NodeEvent::Proposed`].
     Propose(ProposalId, Entry),
     /// Follow this master in this epoch (partial resynchronisation if the history is a prefix);
     /// refuse handshakes of other epochs. Replaces any earlier order.
@@ -158,9 +160,9 @@ pub enum NodeEffect {
         epoch: Epoch,
         /// The master.
         master: Member,
-        /// Its host…
+        /// The master's host.
         host: String,
-        /// …and port.
+        /// The master's port.
         port: u16,
     },
     /// Apply everything received, begin a history of our own in this epoch. Writes are still
@@ -169,72 +171,72 @@ pub enum NodeEffect {
         /// The epoch.
         epoch: Epoch,
     },
-    /// Be a master of nothing: in no shard.
+    /// Become an unassigned master, outside any shard.
     Detach,
-    /// The group was released: be a plain server from now on, its master or a replica of that. The last effect.
+    /// The group was released: continue as a plain master or replica. Always the last effect.
     Release(Released),
-    /// Stop following, finish what was received, then say [`NodeEvent::Halted`]. As a master: let
-    /// no further command execute, have the replies of those that were executed leave under the
-    /// lease that holds, give up that lease, then say so; followers keep the link for the rest of
-    /// the log. Nothing is promised to anybody before that is said.
+    /// Stop replicating, apply everything received, then report [`NodeEvent::Halted`]. As a master:
+    /// stop executing commands, send pending replies under the current lease, give up the lease,
+    /// then report; replicas stay connected for the rest of the log. No promise is sent before the
+    /// report.
     Halt(HaltId),
-    /// Writes may be executed and answered in this epoch until the lease ends.
+    /// Writes may be executed and acknowledged in this epoch until the lease expires.
     AcceptWrites {
         /// The epoch.
         epoch: Epoch,
-        /// Until when; `Millis(u64::MAX)` without end.
+        /// The lease's expiry time; `Millis(u64::MAX)` if it never expires.
         until: Millis,
     },
-    /// The same lease, longer.
+    /// The lease's expiry time changed.
     Lease {
         /// The epoch.
         epoch: Epoch,
-        /// Until when.
+        /// The new expiry time.
         until: Millis,
     },
-    /// Execute and answer nothing more; drop replies that wait.
+    /// Stop executing and replying; drop held replies.
     RefuseWrites,
-    /// Replies that have to survive this node wait for the copies of these members ([`HighWater`]): all who
-    /// may succeed it, or are about to.
+    /// Replies to writes that must survive a failover wait for acknowledgements from these members
+    /// ([`HighWater`]): all that are promotable or about to be.
     Await {
         /// The epoch in which it is master.
         epoch: Epoch,
-        /// The others.
+        /// The required replicas.
         members: Vec<Member>,
     },
     /// Publish this topology to the data plane.
     Publish(Arc<Topology>),
     /// Send to every replica on the replication stream.
     PingReplicas(LeasePing),
-    /// Answer the master on the replication link.
+    /// Reply to the master on the replication link.
     AnswerMaster(LeaseAck),
-    /// Try to connect to the master's address, then say [`NodeEvent::MasterProbed`].
+    /// Try to connect to the master's address, then report [`NodeEvent::MasterProbed`].
     ProbeMaster {
         /// The epoch it is master of.
         epoch: Epoch,
-        /// Its host…
+        /// The master's host.
         host: String,
-        /// …and port.
+        /// The master's port.
         port: u16,
     },
-    /// The process may end, once it executes nothing more and what it executed is answered.
+    /// The process may exit once it has stopped executing and sent all pending replies.
     Stop,
 }
 
-/// What the shell reads from the data plane before each step.
+/// The data plane's state, sampled by the I/O layer before each step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataPlane {
-    /// The replication id of the present history.
+    /// The current replication id.
     pub repl_id: ReplId,
-    /// How far the log goes (a replica: received and applied).
+    /// The end of the log (on a replica: received and applied).
     pub offset: ReplOffset,
-    /// Where the last command about data ends; what follows it are signs of life.
+    /// The end offset of the last data command. Only keepalives follow it.
     pub written: ReplOffset,
-    /// Whether replies wait until the whole in-sync set holds what they tell. Who lags leaves the set
-    /// then: everybody would wait for it.
+    /// Whether replies wait for the whole in-sync set. If so, lagging replicas are removed from the
+    /// set, because they would stall all clients.
     pub in_sync: bool,
     /// `stale-replica-failover`: replicas outside the in-sync set may be promoted, too.
     pub stale_failover: bool,
-    /// How many rollback files the node keeps.
+    /// The number of rollback files on the node.
     pub rollback_files: u32,
 }

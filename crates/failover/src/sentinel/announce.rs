@@ -1,4 +1,4 @@
-//! The events that subscribers of a Redis sentinel know, in their words.
+//! Pub/Sub events in the Redis Sentinel format.
 
 use slotward_topology::{Node, Shard, Topology};
 
@@ -25,7 +25,7 @@ pub(super) fn publish(
     effects.push(SentinelEffect::Publish { channel, message: message.into() });
 }
 
-/// About the master of a shard.
+/// Publishes an event about a shard's master.
 pub(super) fn publish_master(
     effects: &mut Vec<SentinelEffect>,
     channel: &'static str,
@@ -39,8 +39,8 @@ pub(super) fn publish_master(
     }
 }
 
-/// A shard's epoch has begun. With another master, that is `+switch-master` and a `+slave` for
-/// each that follows it.
+/// Announces a new epoch. If the master changed, also publishes `+switch-master`, and `+slave` for
+/// each replica.
 pub(super) fn epoch_began(
     effects: &mut Vec<SentinelEffect>,
     before: (&Topology, &Shard),
@@ -63,8 +63,8 @@ pub(super) fn epoch_began(
     }
 }
 
-/// What changes of master left behind, as it becomes known: at the change, and exactly when the old
-/// master has said where its history ended.
+/// Publishes the data lost in a takeover: an estimate at promotion, and the exact amount once the
+/// old master has reported its final offset.
 pub(super) fn left_behind(
     effects: &mut Vec<SentinelEffect>,
     old: &Shard,

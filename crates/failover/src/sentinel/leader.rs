@@ -1,7 +1,7 @@
-//! What the leader of the Raft group does besides: failovers.
+//! Failover coordination on the Raft leader.
 //!
-//! A failover holds nothing that must survive it: votes are repeated by the sentinels, promises
-//! are kept by the nodes, the verdict is an entry of the log. A new leader begins again.
+//! A failover needs no durable state of its own: sentinels resend votes, nodes persist promises,
+//! and the outcome is a log entry. A new leader starts over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,29 +19,29 @@ use crate::message::{
 use crate::node::{Outcome, ProposalId};
 use crate::plant::{Plant, planted};
 
-/// How long answers of members that are heard are waited for once somebody could be promoted.
+/// Time to wait for replies from other reachable members once there is a candidate.
 const ANSWERS_WAIT: Millis = Millis(500);
-/// How long a manual failover may take before the old master is confirmed instead.
+/// Timeout of a manual failover, after which the old master is confirmed.
 const HAND_OVER_WAIT: Millis = Millis(5_000);
-/// How long a forced failover may take.
+/// Timeout of a forced failover.
 const FORCE_WAIT: Millis = Millis(10_000);
-/// How long the outcome of a proposal is waited for.
+/// Timeout for a proposal's outcome.
 const OUTCOME_WAIT: Millis = Millis(2_000);
-/// How long a shard may be without a master before its slot moves are cancelled.
+/// Maximum time that a shard may lack a master before its slot moves are cancelled.
 const MOVE_WAIT: Millis = Millis(5_000);
-/// Requests that wait to be looked at.
+/// Maximum number of queued failover requests.
 const REQUESTS_MAX: usize = 64;
 
-/// What the leader decides on.
+/// The inputs to the leader's decisions.
 pub(super) struct Picture<'a> {
     pub(super) me: SentinelId,
     pub(super) topology: &'a Topology,
     pub(super) nodes: &'a BTreeMap<NodeId, Watched>,
     pub(super) votes: &'a BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
     pub(super) voters: &'a BTreeSet<SentinelId>,
-    /// How far each shard's master was heard to be, and in which epoch.
+    /// The last reported epoch and offset of each shard's master.
     pub(super) reached: &'a Reached,
-    /// What all sentinels support.
+    /// The features supported by all sentinels.
     pub(super) features: Features,
 }
 
@@ -50,7 +50,7 @@ impl Picture<'_> {
         self.voters.len() / 2 + 1
     }
 
-    /// How many sentinels have revoked the shard's epoch and say this.
+    /// Counts the votes that revoke the shard's epoch and match `predicate`.
     fn count(&self, shard: &Shard, says: impl Fn(&Vote) -> bool) -> usize {
         let votes = self.votes.get(&shard.id).into_iter().flatten();
         votes
@@ -60,23 +60,24 @@ impl Picture<'_> {
             .count()
     }
 
-    /// Objectively down: a majority revoked the epoch and does not hear the master.
+    /// Objectively down: a majority revoked the epoch and cannot reach the master.
     fn is_down(&self, shard: &Shard) -> bool {
         self.count(shard, |vote| !vote.hears) >= self.majority()
     }
 
-    /// Whether this sentinel hears that run of the node.
+    /// Whether this incarnation of the node is reachable from this sentinel.
     fn hears(&self, now: Millis, member: Member) -> bool {
         let timing = &self.topology.timing;
         self.nodes.get(&member.node).is_some_and(|node| node.hears_member(now, member, timing))
     }
 
-    /// The registered run of a member.
+    /// The node's registered incarnation.
     fn run_of(&self, node: NodeId) -> Option<Member> {
         self.topology.nodes.get(&node).map(|node| node.member())
     }
 
-    /// Whether a new, empty node runs at this one's address, which means that its folder is gone.
+    /// Whether a new, empty node runs at this node's address, which means that its directory was
+    /// lost.
     fn is_replaced(&self, now: Millis, node: NodeId) -> bool {
         let Some(old) = self.topology.nodes.get(&node) else { return false };
         let is_empty = |id| {
@@ -100,13 +101,13 @@ impl Picture<'_> {
 enum Why {
     /// The master is objectively down.
     Down,
-    /// Somebody asked, and the master is to consent.
+    /// A manual failover with the master's consent.
     HandOver { to: NodeId },
-    /// Somebody asked, and the master is not asked.
+    /// A manual failover without the master's consent.
     Forced { to: Option<NodeId> },
     /// An operator has named a member that is outside the in-sync set, or has priority 0.
     Takeover { to: NodeId },
-    /// The same master goes on: the epoch was revoked or promised away (rule 7).
+    /// The same master continues: its epoch was revoked, or a newer one was promised (rule 7).
     Confirm,
 }
 
@@ -118,19 +119,19 @@ enum Stage {
 
 #[derive(Debug)]
 struct Failover {
-    /// The epoch that is to end.
+    /// The outgoing epoch.
     epoch: Epoch,
     why: Why,
     began: Millis,
     stage: Stage,
     asked: Option<Millis>,
     answers: BTreeMap<NodeId, Prepared>,
-    /// When somebody could first have been promoted.
+    /// The time a candidate first became available.
     candidate_since: Option<Millis>,
 }
 
 impl Why {
-    /// Whether the sentinels are to revoke the epoch of a master that they may still hear.
+    /// Whether the sentinels must revoke the epoch even if the master is reachable.
     fn is_forced(self) -> bool {
         matches!(self, Why::Forced { .. } | Why::Takeover { .. })
     }
@@ -150,7 +151,7 @@ impl Failover {
     }
 }
 
-/// What only the leader keeps.
+/// State kept only by the leader.
 #[derive(Debug)]
 pub(super) struct Leading {
     failovers: BTreeMap<ShardId, Failover>,
@@ -161,7 +162,7 @@ pub(super) struct Leading {
     cancelled_at: Millis,
 }
 
-/// What a failover wants next.
+/// A failover's next action.
 enum Decision {
     Wait,
     Commit(Member, Basis),
@@ -183,12 +184,12 @@ impl Leading {
         self.failovers.contains_key(&shard)
     }
 
-    /// Whether any failover is in progress, or asked for.
+    /// Whether any failover is in progress or queued.
     pub(super) fn is_at_work(&self) -> bool {
         !self.failovers.is_empty() || !self.requests.is_empty()
     }
 
-    /// Whether it is a new one.
+    /// Queues a request. Returns whether it is new.
     pub(super) fn on_request(&mut self, request: FailoverRequest) -> bool {
         if self.requests.len() >= REQUESTS_MAX || self.requests.contains(&request) {
             return false;
@@ -216,14 +217,14 @@ impl Leading {
             Outcome::Rejected(_) | Outcome::Unknown if failover.why == Why::Confirm => {
                 self.failovers.remove(&shard);
             }
-            // Every entry is conditional: proposing the same again does no harm.
+            // Entries are conditional, so retrying is safe.
             Outcome::Rejected(_) | Outcome::Unknown => {
                 failover.stage = Stage::Asking { not_before: now + Millis(50) };
             }
         }
     }
 
-    /// Moves every failover on. Returns the epochs that this sentinel is to revoke itself.
+    /// Advances all failovers. Returns the epochs that this sentinel must revoke itself.
     pub(super) fn step(
         &mut self,
         now: Millis,
@@ -260,7 +261,8 @@ impl Leading {
         revoke
     }
 
-    /// A move ends with the epoch of either shard, but the epoch of a shard without a successor does not end.
+    /// Cancels the moves of shards stuck in failover. A new epoch would cancel them, but a shard
+    /// without a successor never gets one.
     fn cancel_stuck_moves(
         &mut self,
         now: Millis,
@@ -285,8 +287,8 @@ impl Leading {
         }
     }
 
-    /// A failover that the picture calls for: the master is down; or its epoch was revoked or
-    /// promised away while it lives, so that it has to be confirmed in the next (rule 7).
+    /// Starts an automatic failover if the master is down. If it is alive but its epoch was revoked
+    /// or a newer one promised, starts confirming it in the next epoch (rule 7).
     fn begin_needed(
         &mut self,
         now: Millis,
@@ -318,7 +320,7 @@ impl Leading {
         }
         let running = self.failovers.get(&shard.id).map(|failover| failover.why);
         if let Some(to) = outside_the_set(picture, shard, request) {
-            // It takes the place of a failover that finds no successor.
+            // A takeover replaces a failover that finds no successor.
             if running.is_none_or(|why| why == Why::Down) {
                 publish_master(effects, "+try-failover", picture.topology, shard, "");
                 self.failovers
@@ -362,8 +364,8 @@ fn outside_the_set(
     (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(run.node)
 }
 
-/// Whether the epoch cannot go on although its master may live: a sentinel that hears the master
-/// has revoked it, or a member that is heard has promised a newer one.
+/// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
+/// revoked it, or a reachable member has promised a newer one.
 fn epoch_is_over(now: Millis, picture: &Picture<'_>, shard: &Shard) -> bool {
     if planted(Plant::PreparedForEver) {
         return false;
@@ -378,8 +380,8 @@ fn epoch_is_over(now: Millis, picture: &Picture<'_>, shard: &Shard) -> bool {
     picture.count(shard, |vote| vote.hears) > 0 || shard.members.iter().any(promised)
 }
 
-/// The best of the in-sync replicas that are heard, by their last heartbeats; while the master
-/// lives, only those that follow it.
+/// The best reachable in-sync replica, by its last heartbeat. While the master is alive, only
+/// replicas whose link is up qualify.
 fn best_follower(now: Millis, picture: &Picture<'_>, shard: &Shard) -> Option<NodeId> {
     let master_heard = picture.hears(now, shard.master);
     let history = |run: &&Member| {
@@ -424,7 +426,7 @@ impl Failover {
         match self.why {
             Why::Confirm if master_heard && !down => return confirmed,
             Why::Confirm => return Decision::GiveUp,
-            // It came back before anybody could be promoted.
+            // The master recovered before a promotion.
             Why::Down if !down && master_heard => return confirmed,
             Why::Down => {}
             Why::HandOver { .. } if down => self.why = Why::Down,
@@ -440,7 +442,7 @@ impl Failover {
         self.choose(now, picture, shard)
     }
 
-    /// Whether it is time to ask again those who have not answered.
+    /// Whether it is time to resend the prepare to members that have not replied.
     fn ask_due(&mut self, now: Millis, picture: &Picture<'_>) -> bool {
         let due = self.asked.is_none_or(|at| now.since(at) >= picture.topology.timing.heartbeat);
         if due {
@@ -477,9 +479,9 @@ impl Failover {
         }
     }
 
-    /// The manual failover: the master consents and says how far it is, the successor catches up
-    /// to that and promises, the log decides. A consent is final: if this fails, the old master is
-    /// confirmed in the next epoch, never in the old one (rule 7).
+    /// Manual failover: the master consents and reports its offset, the successor catches up and
+    /// promises, and the log decides. Consent is final: on failure the old master is confirmed in
+    /// the next epoch, never in the old one (rule 7).
     fn hand_over(
         &mut self,
         now: Millis,
@@ -510,7 +512,7 @@ impl Failover {
         }
         let first = self.asked.is_none();
         if consent.is_some() && self.candidate_since.is_none() {
-            // The next question follows the answer at once.
+            // Send the successor's prepare immediately after the consent.
             self.candidate_since = Some(now);
             self.asked = None;
         }
@@ -526,7 +528,7 @@ impl Failover {
         Decision::Wait
     }
 
-    /// The answers that count: of the registered run of a member.
+    /// The replies from the registered incarnations of the shard's members.
     fn answered<'a>(
         &'a self,
         picture: &'a Picture<'_>,
@@ -538,7 +540,7 @@ impl Failover {
         })
     }
 
-    /// Who is to be master, when that may be said, and why it is safe.
+    /// Selects the new master and the basis for its promotion, or waits until that is safe.
     fn choose(&mut self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
         let ran_out = has_run_out(picture, shard);
         let (candidates, restarted) = self.candidates(picture, shard);
@@ -567,9 +569,9 @@ impl Failover {
         }
     }
 
-    /// Who is promoted from outside the in-sync set: the member that an operator has named, or after a while one that has
-    /// the best copy or `stale-replica-failover`. It has made no promise, so the master's lease from other replicas is
-    /// waited out.
+    /// Selects a member outside the in-sync set: the one named by an operator or, after a delay,
+    /// one with the best copy or `stale-replica-failover`. It has made no promise, so the master's
+    /// lease from other replicas must expire first.
     fn choose_forced(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
         let timing = &picture.topology.timing;
         let is_willing = |answer: &Prepared| {
@@ -602,8 +604,8 @@ impl Failover {
         Decision::Commit(self.best(picture, shard, &candidates).from, Basis::Forced)
     }
 
-    /// Whether a restarted member of the in-sync set has all data that are left of the set: every other member has
-    /// answered with no more, or has lost its folder.
+    /// Whether a restarted in-sync member has all of the set's surviving data: every other member
+    /// has reported no more, or has lost its directory.
     fn has_best_copy(
         &self,
         now: Millis,
@@ -616,7 +618,7 @@ impl Failover {
             answers().any(|answer| answer.from.node == run.node)
                 || picture.is_replaced(now, run.node)
         };
-        // A log on disk leaves out the pings at the end of the stream.
+        // The AOF omits the pings at the end of the stream.
         let last_write = |answer: &Prepared| {
             let beat =
                 picture.nodes.get(&answer.from.node).and_then(|watched| watched.heartbeat.as_ref());
@@ -630,8 +632,7 @@ impl Failover {
             && answers().all(|answer| last_write(answer) <= own.history)
     }
 
-    /// Whether every member that is heard has answered. A master that a majority cannot hear is not
-    /// waited for.
+    /// Whether every reachable member has replied. An objectively down master is not waited for.
     fn all_answered(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> bool {
         let down = picture.is_down(shard).then_some(shard.master);
         shard.members.iter().all(|&node| {
@@ -644,9 +645,9 @@ impl Failover {
         })
     }
 
-    /// Who may be promoted: members of the in-sync set in the same run (rule 4). If there is
-    /// none because every member of the set has restarted and answered, everybody who answered: a
-    /// replica that had not yet joined the set may hold more than they brought back from disk.
+    /// Returns the in-sync members that have not restarted (rule 4). If all have restarted and
+    /// replied, returns every node that replied: a replica that had not yet joined the set may have
+    /// more data than they recovered from disk.
     fn candidates(&self, picture: &Picture<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
         let willing = |answer: &&Prepared| {
             picture.priority(answer.from.node) > 0 || answer.from == shard.master
@@ -661,7 +662,7 @@ impl Failover {
             .filter(willing)
             .copied()
             .collect();
-        // A master that a majority of sentinels cannot hear would soon be voted down again.
+        // A master that a majority of sentinels cannot reach would soon be voted down again.
         if picture.is_down(shard) && unrestarted.iter().any(|answer| answer.from != shard.master) {
             unrestarted.retain(|answer| answer.from != shard.master);
         }
@@ -679,7 +680,8 @@ impl Failover {
         if !all {
             return (Vec::new(), false);
         }
-        // A log that version 0.2 wrote does not tell its offset after a crash. In the set, it holds more than a replica outside.
+        // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member has
+        // more data than a replica outside the set.
         let is_member = |answer: &Prepared| set.iter().any(|run| run.node == answer.from.node);
         let unknown = answers
             .iter()
@@ -692,7 +694,8 @@ impl Failover {
         (answers.into_iter().filter(may_win).collect(), true)
     }
 
-    /// By epoch of the last entry and offset (rule 5); then priority, then the old master's zone.
+    /// Ranks candidates by last epoch and offset (rule 5). Ties go to the old master, then by
+    /// priority, then to the old master's zone.
     fn best(&self, picture: &Picture<'_>, shard: &Shard, candidates: &[Prepared]) -> Prepared {
         if let Why::Forced { to: Some(to) } = self.why
             && let Some(wanted) = candidates.iter().find(|answer| answer.from.node == to)
@@ -728,9 +731,9 @@ impl Failover {
         effects.push(SentinelEffect::Propose(id, entry));
     }
 
-    /// What of the old master's history the new one does not have, as far as is known: exactly, if
-    /// the old master has answered that it executes nothing more; else at least as much as it was
-    /// heard to have, or as another of its replicas holds.
+    /// The part of the old master's history that the new one lacks. Exact if the old master has
+    /// replied that it halted; otherwise a lower bound from its last heartbeat and the other
+    /// replicas' offsets.
     fn cut(&self, picture: &Picture<'_>, shard: &Shard, to: Member, basis: Basis) -> Option<Cut> {
         if to == shard.master || basis == Basis::NeverServed {
             return None;
@@ -741,7 +744,7 @@ impl Failover {
         if let Some(old) = old.filter(|old| old.was_master) {
             return Some(Cut { taken, end: old.history.offset.max(taken), exact: true });
         }
-        // A log that version 0.2 wrote does not tell where in the stream it ended when the node was killed.
+        // An AOF written by version 0.2 has no replication offset after a crash.
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
             return Some(Cut { taken, end: taken, exact: false });
         }
@@ -755,26 +758,26 @@ impl Failover {
     }
 }
 
-/// Rule 2: whether a majority has let its acknowledgements to the master run out.
+/// Rule 2: whether a majority's acknowledgements to the master have expired.
 fn has_run_out(picture: &Picture<'_>, shard: &Shard) -> bool {
     picture.count(shard, |vote| vote.ack_left == Millis(0)) >= picture.majority()
         || planted(Plant::NoLeaseWait)
 }
 
-/// Rule 5: the epoch of the last entry counts before the length.
+/// Rule 5: the epoch of the last entry takes precedence over the offset.
 fn as_compared(history: History) -> History {
     if planted(Plant::LongestWins) { History { epoch: Epoch(0), ..history } } else { history }
 }
 
-/// Rule 4: members are runs of nodes.
+/// Rule 4: membership is per incarnation.
 fn is_candidate(set: &BTreeSet<Member>, who: Member) -> bool {
     set.contains(&who)
         || planted(Plant::SetEnlargedByLeader)
         || (planted(Plant::MemberByName) && set.iter().any(|member| member.node == who.node))
 }
 
-/// A broken leader takes a restarted master for the master if it holds what anybody was last heard
-/// to hold.
+/// Planted bug: confirms a restarted master if it has the highest offset last reported by any other
+/// member.
 fn goes_on(picture: &Picture<'_>, shard: &Shard, answer: &Prepared) -> bool {
     let heard = |node: &NodeId| {
         let watched = picture.nodes.get(node).filter(|_| *node != answer.from.node);
@@ -786,7 +789,7 @@ fn goes_on(picture: &Picture<'_>, shard: &Shard, answer: &Prepared) -> bool {
         && Some(answer.history.offset) >= shard.members.iter().filter_map(heard).max()
 }
 
-/// Whether the candidate, too, saw the master's process end.
+/// Whether the candidate also saw the master's process exit.
 fn saw_the_end(picture: &Picture<'_>, best: &Prepared, epoch: Epoch) -> bool {
     let beat = picture.nodes.get(&best.from.node).and_then(|watched| watched.heartbeat.as_ref());
     best.master_gone

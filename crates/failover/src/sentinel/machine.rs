@@ -1,4 +1,4 @@
-//! The sentinel's state machine: what every sentinel does, leader or not.
+//! The state machine that every sentinel runs, leader or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,15 +23,17 @@ use crate::node::PersistId;
 use crate::plant::{Plant, enforced, planted};
 use crate::promise_for;
 
-/// How often the picture of the nodes is sent out.
+/// The interval between health broadcasts.
 const HEALTH_EVERY: Millis = Millis(1000);
-/// The same for each hundred nodes: everybody is told of everybody. What matters is told at once.
+/// The interval grows by `HEALTH_INTERVAL` per this many nodes, because the traffic is quadratic.
+/// Important changes are sent immediately.
 const HEALTH_NODES: u64 = 100;
-/// In a cluster of more nodes, what comes in the same millisecond is judged together, failovers included.
+/// Above this many nodes, messages within the same millisecond are evaluated as one batch, even
+/// during failovers.
 const CROWD: usize = 200;
-/// How often is written down how far the masters are.
+/// The interval at which the masters' offsets are saved.
 const REMEMBER_EVERY: Millis = Millis(1000);
-/// For so long heartbeats alone are no reason to look at all nodes again.
+/// Minimum interval between scans of all nodes that are triggered only by heartbeats.
 const HEARTBEATS_TOGETHER: Millis = Millis(5);
 
 /// The sentinel's state machine.
@@ -40,51 +42,53 @@ pub struct SentinelMachine {
     id: SentinelId,
     topology: Arc<Topology>,
     voters: BTreeSet<SentinelId>,
-    /// What all members of the Raft group support.
+    /// The features supported by all members of the Raft group.
     features: Features,
     leader: Option<SentinelId>,
-    /// Since when it hears at all: its start, or the end of a freeze.
+    /// The time this sentinel started, or last resumed from a stall.
     listening: Millis,
     last_step: Millis,
     nodes: BTreeMap<NodeId, Watched>,
     streams: BTreeMap<StreamId, NodeId>,
-    /// Per shard the highest epoch revoked: to be on disk, and on disk (rule 1).
+    /// The highest revoked epoch per shard. `durable` is the copy on disk (rule 1).
     revoked: Revocations,
     durable: Revocations,
     persisting: Option<(PersistId, Revocations)>,
-    /// Per shard: until when a master may count on an acknowledgement of ours. A shard that is not
-    /// here counts from the start (rule 2).
+    /// For each shard, the expiry time of our last acknowledgement. Missing shards count from
+    /// startup (rule 2).
     acknowledged: BTreeMap<ShardId, Millis>,
     started: Millis,
     /// When the group's voters last changed; zero if they never have.
     regrouped: Millis,
     /// Votes of all sentinels, in their shard's present epoch.
     votes: BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
-    /// Shards of which `+odown` has been said.
+    /// Shards for which `+odown` has been published.
     odown: BTreeSet<ShardId>,
     /// New masters that are not yet known to serve.
     awaited: BTreeMap<ShardId, Epoch>,
-    /// New masters that have not executed a write yet, as far as known: the end of the last one before.
+    /// New masters with no observed write yet, and the end offset of the last write before their
+    /// promotion.
     unwritten: BTreeMap<ShardId, (Epoch, ReplOffset)>,
-    /// What the log held when this run began is no news.
+    /// The last log index at startup. Replaying up to it produces no history events.
     log_end: u64,
     leading: Option<Leading>,
-    /// How far each shard's master was heard to be, and in which epoch: what is known of the end
-    /// of its history if it is not heard again.
+    /// The last reported epoch and offset of each shard's master: a lower bound on its history if
+    /// it never reports again.
     reached: Reached,
-    /// What of that was written down last, and when it is time again.
+    /// The last saved copy of `reached`.
     remembered: Reached,
     remember_at: Millis,
     vote_at: Millis,
     vote_now: bool,
     health_at: Millis,
-    /// When it last looked at all nodes.
+    /// The time of the last scan of all nodes.
     judged_at: Millis,
     ids: u64,
 }
 
 impl SentinelMachine {
-    /// A sentinel that starts: it counts its start as the last time it heard and acknowledged.
+    /// Creates the state machine. Startup counts as the time of the last heartbeat and
+    /// acknowledgement.
     pub fn new(now: Millis, config: SentinelConfig) -> Self {
         SentinelMachine {
             id: config.id,
@@ -119,7 +123,7 @@ impl SentinelMachine {
         }
     }
 
-    /// Takes one event in.
+    /// Processes one event.
     pub fn step(&mut self, now: Millis, event: SentinelEvent, effects: &mut Vec<SentinelEffect>) {
         let together = self.together(&event);
         self.notice_freeze(now);
@@ -137,8 +141,8 @@ impl SentinelMachine {
         self.remember(now, effects);
     }
 
-    /// For how long after it has looked at all nodes such an event is no reason to do so again. Of a thousand nodes
-    /// there is always one that sends something, and to look at them all takes time.
+    /// The time after a scan of all nodes during which this event does not trigger another. With a
+    /// thousand nodes, messages arrive constantly and a scan is expensive.
     fn together(&self, event: &SentinelEvent) -> Millis {
         let is_at_work = self.leading.as_ref().is_some_and(Leading::is_at_work);
         match event {
@@ -154,12 +158,12 @@ impl SentinelMachine {
         }
     }
 
-    /// The topology it last applied.
+    /// The last applied topology.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
 
-    /// What it knows of a node.
+    /// Returns a node's status.
     pub fn status(&self, now: Millis, node: NodeId) -> Option<NodeStatus> {
         self.topology.nodes.get(&node)?;
         let shard = self.topology.shard_of(node);
@@ -178,7 +182,7 @@ impl SentinelMachine {
         })
     }
 
-    /// What it sees of all nodes, for `CLUSTER NODES` and the like.
+    /// Returns the health of all nodes, for `CLUSTER NODES` and similar commands.
     pub fn health(&self) -> Health {
         let shards = self.topology.shards.values();
         let masters: BTreeMap<NodeId, ShardId> =
@@ -204,8 +208,9 @@ impl SentinelMachine {
         Health(self.topology.nodes.keys().map(|node| (*node, of(node))).collect())
     }
 
-    /// Whether another run of this node is connected and sends heartbeats: then `member` was started from a copy of
-    /// its folder, or the other run has ended within the last moments.
+    /// Whether another incarnation of this node is connected and sending heartbeats. If so,
+    /// `member` was started from a copy of its directory, or the other incarnation has only just
+    /// exited.
     pub fn hears_other_run(&self, now: Millis, member: Member) -> bool {
         self.nodes.get(&member.node).is_some_and(|watched| {
             watched.incarnation != member.incarnation
@@ -213,17 +218,18 @@ impl SentinelMachine {
         })
     }
 
-    /// How many sentinels must agree.
+    /// The quorum size.
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// Who leads, as far as it knows.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<SentinelId> {
         self.leader
     }
 
-    /// A sentinel that stood still has heard nobody meanwhile, and must not blame them for it.
+    /// Detects a stall of this sentinel, so that the heartbeats it missed do not count against the
+    /// nodes.
     fn notice_freeze(&mut self, now: Millis) {
         let longest = Millis(self.topology.timing.down_after.0 / 2);
         if now.since(self.last_step) > longest {
@@ -272,7 +278,7 @@ impl SentinelMachine {
         }
     }
 
-    /// How long a closed stream of this node may take to come back, and a probe to be answered.
+    /// The timeout for this node to reopen a closed stream, and for a probe.
     pub fn reconnect_wait(&self, node: NodeId) -> Millis {
         let timing = &self.topology.timing;
         self.nodes.get(&node).map_or(timing.reconnect_wait, |node| node.reconnect_wait(timing))
@@ -374,8 +380,8 @@ impl SentinelMachine {
     /// above every revoked one and not below the applied one. The acknowledgement is a promise that
     /// counts from this receipt (rule 2).
     ///
-    /// A sentinel that is no voter (a new disk that has not been taken in yet) promises nothing: it
-    /// may stand in for one that has revoked, and would make up a majority that never was.
+    /// A non-voter (one with a new disk that has not rejoined yet) promises nothing: it may replace
+    /// a sentinel that had revoked the epoch, and would create a false majority.
     fn acknowledge(&mut self, now: Millis, beat: &Heartbeat) -> Option<Epoch> {
         if !self.voters.contains(&self.id) {
             return None;
@@ -463,7 +469,7 @@ impl SentinelMachine {
         }
     }
 
-    /// A request goes to the leader.
+    /// Handles a failover request, or forwards it to the leader.
     fn on_request(&mut self, request: FailoverRequest, effects: &mut Vec<SentinelEffect>) {
         match (&mut self.leading, self.leader) {
             (Some(leading), _) => {
@@ -486,8 +492,8 @@ impl SentinelMachine {
         }
     }
 
-    /// A majority of new voters may not overlap with one that has acknowledged a moment ago: after
-    /// such a change every voter counts as if it had acknowledged then (rule 2).
+    /// A majority of the new voters may not overlap with one that has just acknowledged, so after a
+    /// membership change every voter acts as if it had acknowledged at that time (rule 2).
     fn on_leader(&mut self, now: Millis, leader: Option<SentinelId>, voters: BTreeSet<SentinelId>) {
         if !self.voters.is_empty() && self.voters != voters {
             self.regrouped = now;
@@ -519,7 +525,7 @@ impl SentinelMachine {
                 epoch_began(effects, (&before, old), (&topology, shard));
                 self.awaited.insert(shard.id, shard.epoch);
                 self.health_at = self.health_at.min(now + self.health_delay());
-                // A new epoch begins with a clean sheet.
+                // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
             }
             left_behind(effects, old, (&topology, shard));
@@ -539,7 +545,7 @@ impl SentinelMachine {
         });
         self.awaited.retain(|id, _| topology.shards.contains_key(id));
         self.odown.retain(|id| topology.shards.contains_key(id));
-        // At the start the log is applied again, and what is remembered is ahead of it.
+        // During log replay at startup, the saved offsets are ahead of the topology.
         let is_gone =
             |id: &ShardId| before.shards.contains_key(id) && !topology.shards.contains_key(id);
         self.reached.retain(|id, _| !is_gone(id));
@@ -547,8 +553,8 @@ impl SentinelMachine {
             self.nodes.entry(node.id).or_insert_with(|| Watched::new(now, node.incarnation));
         }
         self.nodes.retain(|id, node| topology.nodes.contains_key(id) || node.stream.is_some());
-        // The leader knows it first. Who does not hear it from there is told with the next heartbeat, but of a new
-        // master by everybody at once.
+        // The leader pushes every topology; nodes that miss it get it with their next heartbeat.
+        // All sentinels push a new master immediately.
         let has_new_master = topology.shards.values().any(|shard| {
             before.shards.get(&shard.id).is_none_or(|before| before.epoch != shard.epoch)
         });
@@ -560,7 +566,7 @@ impl SentinelMachine {
         }
     }
 
-    /// What the last entry of the log has changed goes into the history.
+    /// Records the last log entry's changes in the cluster history.
     fn note_changes(&mut self, before: &Topology, effects: &mut Vec<SentinelEffect>) {
         let is_down = |id| self.nodes.get(&id).is_some_and(|node| node.sdown);
         let events = changes(before, &self.topology, is_down);
@@ -576,7 +582,7 @@ impl SentinelMachine {
         self.unwritten.retain(|id, _| self.topology.shards.contains_key(id));
     }
 
-    /// Holds nodes subjectively down, and revokes the epochs of masters among them.
+    /// Marks nodes subjectively down, and revokes the epochs of down masters.
     fn judge(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let topology = Arc::clone(&self.topology);
         for node in topology.nodes.values() {
@@ -606,7 +612,7 @@ impl SentinelMachine {
         }
     }
 
-    /// Whether this run of the master is down: not heard, or over because another run began.
+    /// Whether the master is unreachable or has restarted.
     fn master_down(&self, shard: &Shard) -> bool {
         let registered = self.topology.nodes.get(&shard.master.node);
         let run = shard.master.incarnation;
@@ -616,7 +622,7 @@ impl SentinelMachine {
         watched.sdown || (has_restarted && ends_with_run())
     }
 
-    /// From here on nothing is acknowledged in this epoch of the shard, or an older one.
+    /// Stops acknowledging this and all older epochs of the shard.
     fn revoke(&mut self, shard: ShardId, epoch: Epoch) {
         let revoked = self.revoked.entry(shard).or_default();
         *revoked = epoch.max(*revoked);
@@ -638,8 +644,8 @@ impl SentinelMachine {
         }
     }
 
-    /// Tells every sentinel what this one has revoked, once that is on disk (rule 1), and again
-    /// while the epoch lasts. One that has no vote says nothing: nobody would count it.
+    /// Broadcasts revocations once they are durable (rule 1), and resends them until the epoch
+    /// ends. Non-voters send nothing, as their votes would not count.
     fn vote(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         if !self.voters.contains(&self.id) {
             return;
@@ -651,7 +657,7 @@ impl SentinelMachine {
             if self.votable().get(&shard.id) >= Some(&shard.epoch) {
                 let vote = self.my_vote(now, shard);
                 let known = self.votes.get(&shard.id).and_then(|votes| votes.get(&self.id));
-                // What changed for the leader is said at once.
+                // Send changes that matter to the leader immediately.
                 let news = known.is_none_or(|known| {
                     (known.epoch, known.gone, known.hears, known.ack_left == Millis(0))
                         != (vote.epoch, vote.gone, vote.hears, vote.ack_left == Millis(0))
@@ -675,12 +681,12 @@ impl SentinelMachine {
         }
     }
 
-    /// Rule 1: the revocations that this sentinel may vote for, which are on disk.
+    /// Rule 1: the durable revocations, the only ones that may be voted on.
     fn votable(&self) -> &Revocations {
         if planted(Plant::RevocationNotDurable) { &self.revoked } else { &self.durable }
     }
 
-    /// A broken sentinel forgets what it has revoked with the next entry of the log.
+    /// Planted bug: the next log entry clears all revocations.
     fn plant_lifted_revocations(&mut self) {
         if planted(Plant::RevocationLiftedByVersion) {
             self.revoked.clear();
@@ -688,8 +694,8 @@ impl SentinelMachine {
         }
     }
 
-    /// Rule 2: when promises have run out that this run does not know: its own of before, and those to masters that
-    /// others had acknowledged before the voters changed.
+    /// Rule 2: the expiry time of promises unknown to this process: its own from before a restart,
+    /// and those of other sentinels from before a membership change.
     fn unknown_promises_end(&self) -> Millis {
         let promise = self.topology.timing.promise();
         let of_before =
@@ -732,7 +738,7 @@ impl SentinelMachine {
             publish_master(effects, "+odown", &self.topology, shard, &quorum);
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
                 let (name, of) = (address(node), self.voters.len());
-                let text = format!("{name} is held down: {down} of {of} sentinels do not hear it");
+                let text = format!("{name} is down: {down} of {of} sentinels cannot reach it");
                 let event = ClusterEvent::new(EventKind::Down, text).of(node).within(shard);
                 effects.push(SentinelEffect::Note(event));
             }
@@ -769,7 +775,8 @@ impl SentinelMachine {
         }
     }
 
-    /// How long the news that a master serves, or does not, waits for more of its kind: all nodes get all of it.
+    /// The delay for batching changes in masters' serving state, since each broadcast sends all
+    /// nodes' health to all nodes.
     fn health_delay(&self) -> Millis {
         Millis(self.topology.nodes.len() as u64 / HEALTH_NODES * HEALTH_EVERY.0)
     }
@@ -787,16 +794,17 @@ impl SentinelMachine {
     }
 }
 
-/// That a node is not heard, for how long and whether its connection was closed, or that it is heard again.
+/// Builds the event for a reachability change. `absence` is the time unreachable and whether the
+/// connection was closed; `None` means reachable again.
 fn presence(node: &Node, shard: Option<&Shard>, absence: Option<(Millis, bool)>) -> ClusterEvent {
     let name = address(node);
     let event = match absence {
-        None => ClusterEvent::new(EventKind::Heard, format!("{name} is heard again")),
+        None => ClusterEvent::new(EventKind::Heard, format!("{name} is reachable again")),
         Some((time, is_closed)) => {
             let text = if is_closed {
-                format!("{name} has ended: its connection is closed and nobody answers")
+                format!("{name} has exited: its connection closed and reconnecting failed")
             } else {
-                format!("{name} has been silent for {} ms", time.0)
+                format!("{name} has sent no heartbeat for {} ms", time.0)
             };
             ClusterEvent::new(EventKind::Silent, text).lasting(time)
         }
@@ -808,7 +816,7 @@ fn presence(node: &Node, shard: Option<&Shard>, absence: Option<(Millis, bool)>)
 fn revoked(topology: &Topology, shard: &Shard) -> ClusterEvent {
     let master = topology.nodes.get(&shard.master.node);
     let name = master.map_or_else(|| shard.master.node.to_string(), address);
-    let text = format!("the lease of {name} is renewed no more, epoch {}", shard.epoch);
+    let text = format!("the lease of {name} was revoked in epoch {}", shard.epoch);
     ClusterEvent::new(EventKind::Revoked, text).at(name).within(shard)
 }
 
@@ -817,19 +825,20 @@ fn serves(shard: &Shard, beat: &Heartbeat) -> bool {
     beat.serving && beat.epoch >= shard.epoch
 }
 
-/// Rule 1: only what is above every revoked epoch is acknowledged.
+/// Rule 1: only epochs above every revoked one are acknowledged.
 fn is_above(epoch: Epoch, revoked: Epoch) -> bool {
     epoch > revoked
         || planted(Plant::AckRevoked)
         || (planted(Plant::NotEqualForGreater) && epoch != revoked)
 }
 
-/// Rule 4: whether a master is the run that the log has made one, or is ahead of what is known here.
+/// Rule 4: whether the sender is the incarnation that the log made master, or is in an epoch not
+/// yet known here.
 fn is_named(shard: &Shard, beat: &Heartbeat) -> bool {
     beat.epoch > shard.epoch || shard.master == beat.from || planted(Plant::RestartedMasterGoesOn)
 }
 
-/// Rule 4: whether a master's time ends with its run.
+/// Rule 4: whether a restart ends a master's term.
 fn ends_with_run() -> bool {
     !planted(Plant::RestartedMasterGoesOn)
 }

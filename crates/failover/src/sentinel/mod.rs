@@ -1,4 +1,4 @@
-//! The sentinel's side: who is down, what is revoked; on the leader also failovers.
+//! The sentinel's side: failure detection, revocations and, on the leader, failovers.
 
 mod announce;
 mod leader;
@@ -20,75 +20,76 @@ use crate::history::ClusterEvent;
 use crate::message::{FailoverRequest, Heartbeat, PeerMessage, SentinelId, ToNode, ToSentinel};
 use crate::node::{Outcome, PersistId, ProposalId};
 
-/// Tells apart the streams that a node opened one after another.
+/// Distinguishes a node's successive streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StreamId(pub u64);
 
-/// What a sentinel keeps on disk besides the Raft log: per shard the highest epoch revoked.
+/// A sentinel's durable state besides the Raft log: the highest revoked epoch per shard.
 pub type Revocations = BTreeMap<ShardId, Epoch>;
 
-/// How far each shard's master was heard to be, and in which epoch: after a restart of everybody this tells
-/// what is missing. Nothing is decided on it.
+/// The last reported epoch and offset of each shard's master. Used only to report data loss, even
+/// after a full cluster restart.
 pub type Reached = BTreeMap<ShardId, (Epoch, ReplOffset)>;
 
-/// What happens to a sentinel.
+/// An input to the sentinel's state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SentinelEvent {
-    /// Time passes; at least every 10 ms while a stream is closed, else four times per heartbeat.
+    /// A timer tick: at least every 10 ms while a stream is closed, otherwise four times per
+    /// heartbeat.
     Tick,
     /// A node opened a stream (replaces an older one of the same node).
     StreamOpened(StreamId, Member),
     /// A stream ended.
     StreamClosed(StreamId),
-    /// How far away the node of this stream is: an answer takes so long to come.
+    /// The measured round-trip time of this stream.
     RoundTrip(StreamId, Millis),
-    /// A node says, on this stream.
+    /// A message from a node on this stream.
     FromNode(StreamId, ToSentinel),
-    /// Another sentinel says.
+    /// A message from another sentinel.
     FromPeer(SentinelId, PeerMessage),
-    /// Who leads the Raft group now (as this one knows), and who its voters are.
+    /// The Raft group's current leader and voters, as known locally.
     Leader {
         /// The leader, if one is known.
         leader: Option<SentinelId>,
         /// All voters.
         voters: BTreeSet<SentinelId>,
     },
-    /// What all members of the Raft group support.
+    /// The features supported by all members of the Raft group.
     Features(Features),
-    /// The topology after the log was applied further.
+    /// The topology after applying more log entries.
     Applied(Arc<Topology>),
-    /// What became of a proposal.
+    /// The outcome of a proposal.
     Proposed(ProposalId, Outcome),
-    /// A connection to a node's client port was tried: whether anybody took it.
+    /// Whether a connection attempt to a node's client port succeeded.
     Probed(NodeId, bool),
-    /// What was to be persisted is on disk.
+    /// The revocations are now durable.
     Persisted(PersistId),
-    /// `SENTINEL FAILOVER` was said to this sentinel.
+    /// This sentinel received `SENTINEL FAILOVER`.
     FailoverWished(FailoverRequest),
 }
 
-/// What a sentinel is to do. Every effect may be performed at once: the machine holds back what
-/// must wait for the disk.
+/// An output of the sentinel's state machine. Effects may be executed immediately: the machine
+/// delays any that depend on a disk write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SentinelEffect {
-    /// Write and sync, then say [`SentinelEvent::Persisted`].
+    /// Write and fsync, then report [`SentinelEvent::Persisted`].
     Persist(PersistId, Revocations),
-    /// Write this down in good time; nobody waits for it.
+    /// Save the masters' offsets in the background.
     Remember(Reached),
     /// Send to this node, if it has a stream.
     ToNode(NodeId, ToNode),
     /// Send to this sentinel.
     ToPeer(SentinelId, PeerMessage),
-    /// Append to the log (only a leader does), then say [`SentinelEvent::Proposed`].
+    /// Append to the log (leader only), then report [`SentinelEvent::Proposed`].
     Propose(ProposalId, Entry),
-    /// Try to connect (and close at once), then say [`SentinelEvent::Probed`]; give up after
+    /// Connect and close immediately, then report [`SentinelEvent::Probed`]. Times out after
     /// [`SentinelMachine::reconnect_wait`].
     Probe {
         /// The node.
         node: NodeId,
-        /// Its host…
+        /// The node's host.
         host: String,
-        /// …and client port.
+        /// The node's client port.
         port: u16,
     },
     /// Publish to subscribers, as Redis's sentinels do.
@@ -98,16 +99,16 @@ pub enum SentinelEffect {
         /// The message.
         message: String,
     },
-    /// Something for the cluster's history.
+    /// Record an event in the cluster history.
     Note(ClusterEvent),
 }
 
-/// What a sentinel knows of a node, for `SENTINEL MASTERS` and the like.
+/// A sentinel's view of a node, for `SENTINEL MASTERS` and similar commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The last heartbeat of its present run, if one came.
+    /// The last heartbeat of its current incarnation, if any.
     pub heartbeat: Option<Heartbeat>,
-    /// How long ago that was (or the sentinel's start).
+    /// The time since that heartbeat, or since the sentinel started.
     pub silence: Millis,
     /// Whether a stream is open.
     pub connected: bool,
@@ -119,17 +120,17 @@ pub struct NodeStatus {
     pub failing_over: bool,
 }
 
-/// What a sentinel is told at its start.
+/// A sentinel's startup configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentinelConfig {
-    /// Which one it is.
+    /// This sentinel's id.
     pub id: SentinelId,
-    /// What it has revoked before.
+    /// The revocations loaded from disk.
     pub revoked: Revocations,
-    /// What it remembers of the masters, if anything.
+    /// The masters' saved offsets, if any.
     pub reached: Reached,
     /// The topology that its log holds so far.
     pub topology: Arc<Topology>,
-    /// The last entry that its log held when it started: what comes up to there happened before.
+    /// The last log index at startup. Entries up to it are replays.
     pub log_end: u64,
 }

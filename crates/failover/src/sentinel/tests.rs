@@ -1,4 +1,4 @@
-//! What one sentinel does by itself; the simulator (`crates/sim`) shows what they do together.
+//! Tests of a single sentinel. The simulator (`crates/sim`) covers groups.
 
 use slotward_topology::{ForClients, Member, NodeKind, SlotRanges, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
@@ -7,7 +7,7 @@ use super::*;
 use crate::entry::{Entry, Registration};
 use crate::state::apply;
 
-/// One master, which nobody ever hears.
+/// A topology with one master that never sends a heartbeat.
 fn topology() -> Topology {
     let master = Member { node: NodeId::from_bytes([1; 20]), incarnation: Incarnation(1) };
     let registration = Registration {
@@ -32,7 +32,7 @@ fn topology() -> Topology {
     topology
 }
 
-/// How many votes this sentinel sends in ten seconds to the voters 1, 2 and 3.
+/// Counts the votes that this sentinel sends to voters 1, 2 and 3 in ten seconds.
 fn votes(id: u64) -> usize {
     let config = SentinelConfig {
         id: SentinelId(id),

@@ -1,4 +1,4 @@
-//! What a sentinel has seen of each node: heartbeats, streams, probes.
+//! A sentinel's per-node failure detector: heartbeats, streams and probes.
 
 use slotward_topology::{Member, Timing};
 use slotward_types::{Incarnation, Millis};
@@ -9,16 +9,16 @@ use crate::message::Heartbeat;
 /// One node, as this sentinel sees it.
 #[derive(Debug)]
 pub(super) struct Watched {
-    /// The newest run it has heard of.
+    /// The newest known incarnation.
     pub(super) incarnation: Incarnation,
-    /// When it heard that run, or began to listen for it.
+    /// The time of its last heartbeat, or the start of monitoring.
     pub(super) heard: Millis,
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
     closed: Option<Closed>,
-    /// How long an answer of this sentinel takes to reach it.
+    /// The round-trip time to the node.
     pub(super) round_trip: Millis,
-    /// Whether `+sdown` has been said.
+    /// Whether `+sdown` has been published.
     pub(super) sdown: bool,
 }
 
@@ -31,7 +31,7 @@ struct Closed {
 }
 
 impl Watched {
-    /// A node that this sentinel begins to listen for.
+    /// Starts monitoring a node.
     pub(super) fn new(now: Millis, incarnation: Incarnation) -> Self {
         Watched {
             incarnation,
@@ -44,7 +44,7 @@ impl Watched {
         }
     }
 
-    /// A stream of this run opened. Streams of earlier runs are not listened to.
+    /// Registers a new stream. Returns false for streams of older incarnations, which are ignored.
     pub(super) fn on_opened(&mut self, now: Millis, stream: StreamId, run: Incarnation) -> bool {
         if run < self.incarnation {
             return false;
@@ -79,13 +79,13 @@ impl Watched {
         }
     }
 
-    /// How long a closed stream may take to come back: the news of its end have to get there, and a new connection and
-    /// its first word to come here.
+    /// The time allowed for reopening a closed stream: the close must reach the node, and a new
+    /// connection and its first message must arrive here.
     pub(super) fn reconnect_wait(&self, timing: &Timing) -> Millis {
         timing.reconnect_wait.max(Millis(self.round_trip.0 * 3))
     }
 
-    /// Whether to probe again: somebody took the last connection, yet no stream has been opened.
+    /// Whether to probe again: the last probe connected, but no stream has been opened.
     pub(super) fn probe_due(&mut self, now: Millis, timing: &Timing) -> bool {
         let pause = Millis((self.reconnect_wait(timing).0 / 2).max(1));
         match &mut self.closed {
@@ -98,8 +98,8 @@ impl Watched {
         }
     }
 
-    /// Whether its process is known to have ended: the stream was closed, no other opened within
-    /// the reconnect wait, and nobody took the last connection in the time that it had.
+    /// Whether the process is known to have exited: its stream closed, no new one opened within the
+    /// reconnect wait, and the last probe did not connect in time.
     pub(super) fn is_gone(&self, now: Millis, timing: &Timing) -> bool {
         let pause = Millis((self.reconnect_wait(timing).0 / 2).max(1));
         self.closed.as_ref().is_some_and(|closed| {
@@ -109,7 +109,7 @@ impl Watched {
         })
     }
 
-    /// For how long nothing has come from it, and whether that is because its connection was closed.
+    /// Returns the time the node has been unreachable, and whether its connection was closed.
     pub(super) fn absence(&self, now: Millis, listening: Millis) -> (Millis, bool) {
         match &self.closed {
             Some(closed) => (now.since(closed.at), true),
@@ -117,13 +117,13 @@ impl Watched {
         }
     }
 
-    /// Whether it has been silent for too long. `listening` is since when this sentinel hears at
-    /// all (its start, or the end of a freeze of its own).
+    /// Whether heartbeats have timed out. `listening` is the time this sentinel started or last
+    /// resumed from a stall.
     pub(super) fn is_silent(&self, now: Millis, listening: Millis, timing: &Timing) -> bool {
         now.since(self.heard.max(listening)) >= timing.down_after
     }
 
-    /// Whether this run is heard at present.
+    /// Whether this incarnation is connected and has sent a recent heartbeat.
     pub(super) fn hears(&self, now: Millis, run: Incarnation, timing: &Timing) -> bool {
         self.incarnation == run
             && self.stream.is_some()
@@ -131,7 +131,7 @@ impl Watched {
             && now.since(self.heard) <= Millis(timing.heartbeat.0 * 3)
     }
 
-    /// The same for a member.
+    /// Like `is_reachable`, for a member.
     pub(super) fn hears_member(&self, now: Millis, member: Member, timing: &Timing) -> bool {
         self.hears(now, member.incarnation, timing)
     }

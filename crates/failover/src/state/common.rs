@@ -1,11 +1,11 @@
-//! What every node has alike.
+//! Updates to cluster-wide state.
 
 use slotward_topology::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
 
 use super::{Applied, refused};
 use crate::entry::{Change, Rejected};
 
-/// Replaces the middle of the payload that has this version.
+/// Replaces the middle of the payload, if `version` is current.
 pub(super) fn patch(
     topology: &mut Topology,
     kind: CommonKind,
@@ -25,7 +25,7 @@ pub(super) fn patch(
     set(topology, kind, version, &payload)
 }
 
-/// Replaces what has this version.
+/// Replaces the payload, if `version` is current.
 pub(super) fn set(
     topology: &mut Topology,
     kind: CommonKind,

@@ -1,4 +1,4 @@
-//! Nodes as they register, and the groups that plain ones form: taken over by the log, and released from it.
+//! Node registration, and claiming and releasing groups of plain nodes.
 //!
 //! ```text
 //!              claim                 its master registers
@@ -7,9 +7,9 @@
 //!        ▲──────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! A group has one authority at any place in the log: whoever watches it as Redis's sentinels do lets go of it
-//! when it is claimed, and the log when it is released. So a node whose registration was under way when a claim was
-//! given up cannot come back as a master of the log beside the one that others have chosen meanwhile.
+//! A group has exactly one authority at any log index: Redis Sentinel-style monitoring stops when
+//! it is claimed, and the log's management stops when it is released. So a registration in flight
+//! when a claim is dropped cannot create a second master beside one elected in the meantime.
 
 use slotward_topology::{FormerMaster, Member, NodeKind, Released, Topology};
 use slotward_types::{Epoch, NodeId};
@@ -64,8 +64,8 @@ fn check_kind(topology: &Topology, new: &Registration) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Somebody who registered the same address before, and is in no shard and was never met, is not
-/// there any more: a node that was started again with an empty folder.
+/// Removes a stale node registered at the same address, if it is in no shard and was never met.
+/// This happens when a node restarts with an empty directory.
 fn forget_squatter(topology: &mut Topology, new: &Registration) -> Vec<Change> {
     let squatter = topology
         .node_at(&new.host, new.port)
@@ -93,10 +93,10 @@ fn join_group(topology: &mut Topology, member: Member, group: String) -> Vec<Cha
     }
 }
 
-/// The group is about to be taken over; whether it was released before is forgotten.
+/// Claims a group for takeover, clearing any earlier release.
 pub(super) fn claim(topology: &mut Topology, group: &str) -> Applied {
     if group.is_empty() || topology.shards.values().any(|shard| shard.name == group) {
-        return refused("the log has a shard of this name, or it is none");
+        return refused("the group name is empty or already used by a shard");
     }
     topology.unmanaged.released.remove(group);
     if !topology.unmanaged.claimed.insert(group.to_owned()) {
@@ -105,8 +105,8 @@ pub(super) fn claim(topology: &mut Topology, group: &str) -> Applied {
     Ok(vec![Change::Group(group.to_owned())])
 }
 
-/// Lets go of a group. Its nodes learn from this who is master: the one of this epoch goes on without a lease, since
-/// nobody is promoted any more, and the others follow it.
+/// Releases a group and records its last master. That master continues without a lease, since no
+/// more promotions can happen, and the other nodes replicate it.
 pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> Applied {
     let named = topology.shards.values().find(|shard| shard.name == group);
     let Some(shard) = named else {
@@ -144,11 +144,11 @@ pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> App
         .collect())
 }
 
-/// What holds after every entry.
+/// Asserts the invariants that hold after every entry.
 pub(super) fn check(topology: &Topology) {
     let unmanaged = &topology.unmanaged;
     for group in unmanaged.claimed.iter().chain(unmanaged.released.keys()) {
-        assert!(topology.plain_group(group).is_none(), "the log has {group}, and has it not");
+        assert!(topology.plain_group(group).is_none(), "{group} is both managed and unmanaged");
     }
     let both = unmanaged.claimed.iter().find(|group| unmanaged.released.contains_key(*group));
     assert!(both.is_none(), "{both:?} is claimed and released");
@@ -216,7 +216,7 @@ mod tests {
         log.apply(&Entry::SetInSync { shard, epoch: Epoch(1), version: 1, by, members }).unwrap();
         let promote = |epoch| Entry::Promote { shard, epoch, to, basis: Basis::Gone, cut: None };
         log.apply(&promote(Epoch(1))).unwrap();
-        // Decided before the failover: another is master now.
+        // Proposed before the failover, so its epoch is stale.
         assert_eq!(log.apply(&release(1)), Err(Rejected::StaleEpoch(Epoch(2))));
         log.apply(&release(2)).unwrap();
         assert!(log.0.shards.is_empty() && log.0.nodes.is_empty());

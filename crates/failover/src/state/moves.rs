@@ -21,7 +21,7 @@ pub(super) fn begin(
         return refused(&format!("Slot {slot} is not owned by the source shard"));
     }
     if source == target {
-        return refused("the slots are there already");
+        return refused("the target already owns the slots");
     }
     if slots.is_empty() {
         return refused("no slots to move");
@@ -46,7 +46,7 @@ pub(super) fn begin(
     Ok(vec![Change::MoveBegun(id)])
 }
 
-/// Refuses what would touch slots on their way.
+/// Fails if any of the slots is being moved.
 pub(super) fn none_moves(topology: &Topology, slots: &SlotRanges) -> Result<(), Rejected> {
     let moving = topology.moves.running.values().find_map(|begun| begun.slots.first_common(slots));
     moving.map_or(Ok(()), |slot| Err(Rejected::SlotMoving(slot.get())))
@@ -68,8 +68,8 @@ pub(super) fn commit(
     if target.master != by {
         return Err(Rejected::NotMaster);
     }
-    // From now on the shard holds data, whether or not it has taken a write yet: who may become its
-    // master is no longer anybody's choice.
+    // The shard now holds data even if it has not accepted a write, so only its in-sync set may be
+    // promoted.
     target.phase = Phase::Served;
     target.slots.extend(&begun.slots);
     shard_mut(topology, begun.source).slots.remove(&begun.slots);
@@ -84,7 +84,7 @@ fn ends_with_epoch() -> bool {
     !planted(Plant::MoveCommitWithoutEpochs)
 }
 
-/// A commit names the epochs in which the move began, and both still last.
+/// Checks that the commit names the move's starting epochs, and that both are still current.
 fn check_epochs(
     topology: &mut Topology,
     begun: &Move,
@@ -103,7 +103,7 @@ fn check_epochs(
     Ok(())
 }
 
-/// Which move is meant: exactly the one that is named.
+/// Returns the move to commit: always `id`, unless a bug is planted.
 fn named(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     if planted(Plant::MoveCommitWithoutId) {
         let mine = |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
@@ -118,8 +118,8 @@ pub(super) fn cancel(topology: &mut Topology, id: MoveId) -> Applied {
     cancelled.map_or(Err(Rejected::UnknownMove(id)), |_| Ok(vec![Change::MoveCancelled(id)]))
 }
 
-/// After every entry: a move ends with the epoch of either shard, and what has left a shard has
-/// not arrived there any more.
+/// Runs after every entry. Cancels moves whose source or target epoch changed, and prunes arrival
+/// records of slots that have left their shard.
 pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
     let mut cancelled = Vec::new();
     if ends_with_epoch() {
@@ -146,10 +146,10 @@ pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
     cancelled
 }
 
-/// What holds after every entry.
+/// Asserts the invariants that hold after every entry.
 pub(super) fn check(topology: &Topology) {
     let moves = &topology.moves;
-    assert!(moves.running.len() <= MOVES_MAX, "too many moves run");
+    assert!(moves.running.len() <= MOVES_MAX, "too many running moves");
     let mut moving = SlotRanges::new();
     for (id, begun) in &moves.running {
         assert!(id.0 <= moves.ever, "move {id} was never begun");
@@ -168,7 +168,10 @@ pub(super) fn check(topology: &Topology) {
     }
     let mut arrived = SlotRanges::new();
     for (id, arrival) in &moves.arrived {
-        assert!(id.0 <= moves.ever && !moves.running.contains_key(id), "move {id} has arrived");
+        assert!(
+            id.0 <= moves.ever && !moves.running.contains_key(id),
+            "move {id} is committed, but still running or never started"
+        );
         assert!(!arrived.intersects(&arrival.slots), "a slot of move {id} arrived twice");
         arrived.extend(&arrival.slots);
     }

@@ -35,12 +35,13 @@ pub(super) fn set_open(
         (OpenSlot::Migrating(_), true) => {}
     }
     topology.moves.open.insert((id, slot), open);
-    // Counted, so that nodes notice a topology from before it (`Topology::is_behind`).
+    // Count it as a move, so that nodes can detect an older topology (`Topology::is_behind`).
     topology.moves.ever += 1;
     Ok(vec![Change::Slots(id)])
 }
 
-/// After every entry: a move key by key ends when the slot changes its owner, or the other shard is gone.
+/// Runs after every entry. Ends a key-by-key migration when the slot changes owner or the other
+/// shard is removed.
 pub(super) fn close_settled(topology: &mut Topology) {
     let shards = &topology.shards;
     topology.moves.open.retain(|(id, slot), open| {
@@ -75,7 +76,7 @@ pub(super) fn give(topology: &mut Topology, by: Member, slots: &SlotRanges, to: 
     }
     let shard = shard_mut(topology, id);
     if !shard.slots.includes(slots) {
-        // It holds data, whether or not anything else was ever written to it.
+        // The shard now holds data, even if it has had no other write.
         shard.phase = Phase::Served;
         shard.slots.extend(slots);
         changes.push(Change::Slots(id));

@@ -1,4 +1,4 @@
-//! What the log makes of entries, in order.
+//! Tests that apply sequences of log entries.
 
 use super::*;
 use crate::entry::Registration;
@@ -64,7 +64,7 @@ impl Log {
         }
     }
 
-    /// A shard of `nodes` members, served, all in sync.
+    /// A served shard of three members, all in sync.
     fn shard_of_three() -> (Self, ShardId) {
         let mut log = Log::new(3);
         log.ok(Entry::AddSlots { node: run(1, 1), slots: SlotRanges::full() });
@@ -135,9 +135,9 @@ fn what_clients_are_refused() {
             "ERR not the master of this shard",
         ),
         (
-            "a run that is not the registered one",
+            "an unregistered incarnation",
             Entry::DelSlots { node: run(1, 2), slots: one() },
-            "ERR this run of the node is not the registered one",
+            "ERR this incarnation of the node is not registered",
         ),
         (
             "an owner of slots follows nobody",
@@ -194,7 +194,7 @@ fn a_promotion_names_what_it_was_decided_on() {
     assert_eq!(log.apply(again), Err(Rejected::StaleEpoch(Epoch(2))), "decided twice");
 }
 
-/// A promotion of node `to` by the old master's last heartbeat.
+/// A promotion of `to`, with the cut estimated from the old master's last heartbeat.
 fn promote_with(shard: ShardId, epoch: u64, to: Member, taken: u64, end: u64) -> Entry {
     let cut = Cut { taken: ReplOffset(taken), end: ReplOffset(end), exact: false };
     Entry::Promote { shard, epoch: Epoch(epoch), to, basis: Basis::Gone, cut: Some(cut) }
@@ -255,7 +255,7 @@ fn a_change_of_master_records_what_it_left_behind() {
     assert_eq!(changed, [Change::Takeover { shard, epoch: Epoch(2) }]);
     assert_eq!((cut(&log).lost_bytes(), cut(&log).exact), (35, true));
     assert_eq!(log.ok(report(2, m, 150)), [], "it is known exactly already");
-    // A confirmation of the same master leaves nothing behind.
+    // Confirming the same master loses no data.
     let basis = Basis::Confirmed;
     log.ok(Entry::Promote { shard, epoch: Epoch(2), to: r, basis, cut: None });
     assert_eq!(log.0.shards[&shard].takeovers.len(), 1);

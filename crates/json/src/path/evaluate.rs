@@ -1,60 +1,60 @@
-//! Following a path through a document.
+//! Path evaluation.
 
 use super::filter::{Comparison, Condition, Operand, Operated, Pattern, compile};
 use super::{Path, Select, Step};
 use crate::Document;
 use crate::value::{Member, Members, Value, ValueRef};
 
-/// The path visits more than is reasonable for a document of this size.
+/// Evaluation exceeded the cost budget for a document of this size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR the path takes too long on this document")]
 pub struct TooCostly;
 
-/// Where a value lies in a document. Holds until the document changes.
+/// The location of a value in a document. Valid until the document changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Where it begins, with its name if it has one.
+    /// Start offset, including the member name if any.
     pub(crate) begin: u32,
     pub(crate) at: u32,
-    /// The array or object that it is a member of; itself for the whole document.
+    /// Offset of the parent array or object. The root is its own parent.
     pub(crate) parent: u32,
 }
 
 impl Place {
-    /// The whole document.
+    /// The document root.
     pub const ROOT: Place = Place { begin: 0, at: 0, parent: 0 };
 
     pub(crate) fn of(member: &Member<'_>, parent: u32) -> Place {
         Place { begin: member.begin as u32, at: member.value.at as u32, parent }
     }
 
-    /// Whether it is the whole document.
+    /// Whether this is the document root.
     pub fn is_root(self) -> bool {
         self.at == 0
     }
 
-    /// Where it is in a document that is only what lies at `outer`.
+    /// This location relative to the subdocument at `outer`.
     pub(crate) fn within(self, outer: Place) -> Place {
         let [begin, at, parent] = [self.begin, self.at, self.parent].map(|at| at - outer.at);
         Place { begin, at, parent }
     }
 }
 
-/// What a path that finds nothing would add to.
+/// The insertion target of a path with no matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing<'a> {
     /// A member with this name could be added to this object.
     Member(Place, &'a str),
-    /// It names an element of an array.
+    /// The path refers to an array element.
     Element,
-    /// There is nothing that it could be added to.
+    /// There is no parent object.
     Nowhere,
-    /// It could lead to several places.
+    /// The path could match several locations.
     Ambiguous,
 }
 
 impl Path<'_> {
-    /// All places that the path leads to, in order. A place can be found more than once.
+    /// Returns all matching locations in order, possibly with duplicates.
     pub fn find(&self, document: &Document) -> Result<Vec<Place>, TooCostly> {
         self.find_from(document, &self.steps)
     }
@@ -65,7 +65,7 @@ impl Path<'_> {
         Ok(walk.found)
     }
 
-    /// The same for several paths, which together may cost a few times as much as one.
+    /// Evaluates several paths, which share eight times the budget of a single path.
     pub fn find_all(paths: &[Path<'_>], document: &Document) -> Result<Vec<Vec<Place>>, TooCostly> {
         let mut walk = Walk::new(document);
         walk.budget *= 8;
@@ -76,7 +76,7 @@ impl Path<'_> {
         paths.iter().map(found).collect()
     }
 
-    /// What to do where [`Path::find`] found nothing.
+    /// Determines the insertion target when [`Path::find`] matched nothing.
     pub fn missing(&self, document: &Document) -> Result<Missing<'_>, TooCostly> {
         let is_single = |step: &Step<'_>| {
             !step.is_deep && matches!(step.select, Select::Name(_) | Select::Index(_))
@@ -94,7 +94,7 @@ impl Path<'_> {
 
 struct Walk<'d> {
     bytes: &'d [u8],
-    /// How much more may be looked at: a member, or some bytes, is one.
+    /// Remaining cost budget. One unit is a visited member or a few bytes.
     budget: usize,
     found: Vec<Place>,
 }
@@ -115,13 +115,13 @@ impl<'d> Walk<'d> {
         Value { bytes: self.bytes, at: place.at as usize }
     }
 
-    /// Notes where these steps lead. Recurses only downwards in the document.
+    /// Collects the matches of `steps`. Recurses only downwards in the document.
     fn follow(&mut self, mut place: Place, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
         while let Some((step, rest)) = steps.split_first() {
             let value = self.value(place);
             let next = match (&step.select, value.members()) {
                 _ if step.is_deep => return self.descend(place, step, rest),
-                // A filter looks at members, but at what has none itself.
+                // A filter tests a container's members, but tests a scalar directly.
                 (Select::Filter(condition), None) => self.holds(condition, value)?.then_some(place),
                 (_, None) => None,
                 (Select::Name(name), Some(members)) => self.name(place, members, name)?,
@@ -135,7 +135,7 @@ impl<'d> Walk<'d> {
         Ok(())
     }
 
-    /// The step from here, then from everything below.
+    /// Recursive descent: applies the step here, then to every descendant.
     fn descend(
         &mut self,
         place: Place,
@@ -182,7 +182,7 @@ impl<'d> Walk<'d> {
         }
         self.spend((members.end() - members.position()) / 16)?;
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
-        // As in Redis, one before the beginning is the first.
+        // As in Redis, an out-of-range negative index selects the first element.
         let index = if index < 0 { members.len().saturating_sub(distance) } else { distance };
         Ok(members.nth(index).map(|member| Place::of(&member, place.at)))
     }
@@ -302,7 +302,7 @@ impl<'d> Walk<'d> {
                 else {
                     return Ok(false);
                 };
-                // To read a pattern takes much longer than to use it.
+                // Compiling a pattern costs much more than matching it.
                 self.spend(1000 + 10 * pattern.len())?;
                 Ok(compile(pattern).is_some_and(|pattern| pattern.is_match(text)))
             }
@@ -322,7 +322,7 @@ impl<'d> Walk<'d> {
             Operand::Path { is_absolute, steps } => (*is_absolute, steps),
         };
         let at = if is_absolute { 0 } else { value.at as u32 };
-        // What is found for this operand lies above what was found for the path.
+        // The operand's matches are stacked on top of the outer path's matches.
         let before = self.found.len();
         self.follow(Place { at, ..Place::ROOT }, steps)?;
         let found = match self.found[before..] {
@@ -334,7 +334,7 @@ impl<'d> Walk<'d> {
     }
 }
 
-/// The place in an array of `len` members that an end of a slice means.
+/// Resolves a slice bound to an index in an array of `len` elements.
 fn bound(at: i64, len: usize) -> usize {
     let distance = usize::try_from(at.unsigned_abs()).unwrap_or(usize::MAX);
     if at < 0 { len.saturating_sub(distance) } else { distance.min(len) }

@@ -1,4 +1,4 @@
-//! What a filter asks of a member: a tree of conditions over operands.
+//! Filter expressions: a tree of conditions over operands.
 
 use std::cmp::Ordering;
 
@@ -8,10 +8,10 @@ use super::{Name, Step};
 use crate::number;
 use crate::value::{Number, Value, ValueRef};
 
-/// How large a compiled pattern may be. They come from clients.
+/// Size limit for a compiled regex. Patterns are untrusted input.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// Holds or does not.
+/// A boolean expression.
 #[derive(Debug)]
 pub(super) enum Condition<'a> {
     /// `a || b`
@@ -26,11 +26,11 @@ pub(super) enum Condition<'a> {
     Matches(Operand<'a>, Pattern<'a>),
 }
 
-/// Has a value, or none.
+/// An operand, which may evaluate to no value.
 #[derive(Debug)]
 pub(super) enum Operand<'a> {
     Literal(Literal<'a>),
-    /// From the member (`@`) or from the document (`$`). It has a value if one place is found.
+    /// Relative to the member (`@`) or the root (`$`). Has a value only with exactly one match.
     Path {
         is_absolute: bool,
         steps: Vec<Step<'a>>,
@@ -53,16 +53,16 @@ pub(super) enum Comparison {
     LessOrEqual,
     Greater,
     GreaterOrEqual,
-    /// By a regular expression.
+    /// Regex match.
     Matches,
 }
 
 /// A regular expression.
 #[derive(Debug)]
 pub(super) enum Pattern<'a> {
-    /// Known since the path was read; `None` if it is none, and then nothing matches.
+    /// Compiled at parse time. `None` if invalid, in which case nothing matches.
     Known(Option<Regex>),
-    /// Another member says it.
+    /// Read from the document during evaluation.
     Found(Operand<'a>),
 }
 
@@ -110,7 +110,7 @@ impl<'a> From<&'a Literal<'_>> for Operated<'a> {
 }
 
 impl Comparison {
-    /// Values of different types are not equal, and none is less than the other.
+    /// Values of different types are unequal and unordered.
     pub(super) fn holds(self, left: Operated<'_>, right: Operated<'_>) -> bool {
         let order = match (left, right) {
             (Operated::Scalar(left), Operated::Scalar(right)) => order(left, right),
@@ -127,7 +127,7 @@ impl Comparison {
             Comparison::LessOrEqual => order.is_some_and(Ordering::is_le),
             Comparison::Greater => order == Some(Ordering::Greater),
             Comparison::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-            Comparison::Matches => unreachable!("a pattern is a condition of its own"),
+            Comparison::Matches => unreachable!("regex matches use Condition::Matches"),
         }
     }
 }

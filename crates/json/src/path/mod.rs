@@ -1,8 +1,8 @@
-//! Paths: where in a document something is.
+//! JSON paths.
 //!
-//! Redis has two dialects with one grammar. A path that is `$`, or begins with `$.` or `$[`, finds all
-//! that matches. Any other is a *legacy* path: `a.b` and `.a.b` mean `$.a.b`, and commands reply one
-//! value for it.
+//! Redis has two dialects with one grammar. A path that is `$`, or begins with `$.` or `$[`,
+//! returns all matches. Any other is a *legacy* path: `a.b` and `.a.b` mean `$.a.b`, and commands
+//! return a single value for it.
 
 mod evaluate;
 mod filter;
@@ -16,29 +16,29 @@ use filter::Condition;
 
 pub use evaluate::{Missing, Place, TooCostly};
 
-/// A path, ready to be followed. It borrows the names in it from its text.
+/// A parsed path. Borrows its member names from the source text.
 #[derive(Debug)]
 pub struct Path<'a> {
     text: &'a str,
-    /// What a legacy path lacks: `$` or `$.`.
+    /// The implicit prefix of a legacy path: `$` or `$.`.
     prefix: &'static str,
     steps: Vec<Step<'a>>,
 }
 
-/// Why a text is no path.
+/// A path syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PathError(String);
 
-/// One part of a path.
+/// A path segment.
 #[derive(Debug)]
 struct Step<'a> {
-    /// `..`: from every value below, too.
+    /// Recursive descent (`..`).
     is_deep: bool,
     select: Select<'a>,
 }
 
-/// Which members of a value.
+/// A member selector.
 #[derive(Debug)]
 enum Select<'a> {
     /// `.*`, `[*]`
@@ -57,21 +57,21 @@ enum Select<'a> {
     Filter(Condition<'a>),
 }
 
-/// A member's name: a part of the path's text, unless there were backslashes.
+/// A member name, borrowed from the path unless it contains escapes.
 type Name<'a> = Cow<'a, str>;
 
 impl<'a> Path<'a> {
-    /// Whether this is the text of a path for which one value is replied and not all, if it is a path.
+    /// Whether `text` uses the legacy dialect. Does not validate it.
     pub fn is_legacy_text(text: &str) -> bool {
         !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
-    /// Whether one value is replied and not all.
+    /// Whether this is a legacy path, which returns a single value.
     pub fn is_legacy(&self) -> bool {
         !self.prefix.is_empty()
     }
 
-    /// Whether it is the whole document.
+    /// Whether this is the root path.
     pub fn is_root(&self) -> bool {
         self.steps.is_empty()
     }
@@ -81,7 +81,7 @@ impl<'a> Path<'a> {
         self.text
     }
 
-    /// The path beginning with `$`, as most errors name it.
+    /// The path with its `$` prefix, as shown in most errors.
     pub fn full_text(&self) -> Cow<'a, str> {
         match self.prefix {
             "" => Cow::Borrowed(self.text),

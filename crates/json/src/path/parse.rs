@@ -1,10 +1,10 @@
-//! From text to a path. Errors have the words of Redis's module, which name what could have followed.
+//! Path parser. Errors use the wording of Redis's module and list the expected tokens.
 
 use super::filter::{Comparison, Condition, Literal, Operand, Pattern};
 use super::{Name, Path, PathError, Select, Step};
 use crate::value::Number;
 
-/// How many parentheses and filters may lie in one another.
+/// Maximum nesting depth of parentheses and filters.
 const NESTED_MAX: usize = 32;
 
 const AFTER_DOT: &str = "<string>, '*'";
@@ -45,7 +45,7 @@ impl<'a> Path<'a> {
 struct Parser<'a> {
     text: &'a str,
     at: usize,
-    /// What is thought before the text.
+    /// The implicit prefix of a legacy path.
     prefix: &'static str,
     nested: usize,
 }
@@ -68,7 +68,7 @@ impl<'a> Parser<'a> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// The next byte that is no space, without taking it.
+    /// Skips spaces and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         while self.byte() == Some(b' ') {
             self.at += 1;
@@ -76,7 +76,7 @@ impl<'a> Parser<'a> {
         self.byte()
     }
 
-    /// Takes this if it comes next.
+    /// Consumes `what` if it comes next.
     fn take(&mut self, what: &str) -> bool {
         self.peek();
         let is_next = self.text.as_bytes()[self.at..].starts_with(what.as_bytes());
@@ -84,7 +84,7 @@ impl<'a> Parser<'a> {
         is_next
     }
 
-    /// As many steps as there are.
+    /// Parses zero or more steps.
     fn steps(&mut self, steps: &mut Vec<Step<'a>>) -> Result<(), PathError> {
         loop {
             match self.peek() {
@@ -100,7 +100,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What follows a dot, or two.
+    /// Parses the selector after `.` or `..`.
     fn step(&mut self, is_deep: bool) -> Result<Step<'a>, PathError> {
         let select = match self.peek() {
             Some(b'*') => {
@@ -169,7 +169,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Takes a quoted string. A backslash stands before itself and before the quotation mark.
+    /// Parses a quoted string. Only backslashes and the quote character can be escaped.
     fn string(&mut self) -> Option<Name<'a>> {
         let quote = self.byte().filter(|byte| matches!(byte, b'"' | b'\''))?;
         self.at += 1;
@@ -201,7 +201,7 @@ impl<'a> Parser<'a> {
         Some(Name::Owned(unescaped + last))
     }
 
-    /// An index, several, or the ends of a slice.
+    /// Parses an index, an index list or a slice.
     fn numbers(&mut self, begin: usize) -> Result<Select<'a>, PathError> {
         let from = self.integer();
         if self.take(":") {
@@ -241,7 +241,8 @@ impl<'a> Parser<'a> {
         Ok(Select::Slice { from, to, step })
     }
 
-    /// Takes an integer, if one comes next. One beyond 64 bits is beyond every array as well.
+    /// Parses an optional integer. Saturates on overflow, which is out of range for any array
+    /// anyway.
     fn integer(&mut self) -> Option<i64> {
         let text = &self.text[self.at..];
         let digits = text.strip_prefix('-').unwrap_or(text);
@@ -254,7 +255,7 @@ impl<'a> Parser<'a> {
         Some(text.parse().unwrap_or(if text.starts_with('-') { i64::MIN } else { i64::MAX }))
     }
 
-    /// Conditions joined by `||`, which binds less than `&&`.
+    /// Parses conditions joined by `||`, which has lower precedence than `&&`.
     fn condition(&mut self) -> Result<Condition<'a>, PathError> {
         self.nested += 1;
         if self.nested > NESTED_MAX {

@@ -1,4 +1,4 @@
-//! What paths find, as Redis Stack 7.4 answers it, and what is no path.
+//! Path matching and syntax errors, checked against the replies of Redis Stack 7.4.
 
 use super::{Missing, Path};
 use crate::{Document, Format, write};

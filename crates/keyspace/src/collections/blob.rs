@@ -1,15 +1,15 @@
-//! Bytes that grow, behind one thin pointer: what small collections are kept in.
+//! A growable byte buffer behind a thin pointer, used to store small collections.
 //!
 //! ```text
 //! length (4) | bytes …
 //! ```
 //!
-//! The allocation is always the allocator's class for that length, so nothing has to tell how large
-//! it is and nothing is wasted behind it; classes are far enough apart that appending one by one is
-//! not quadratic. Without bytes there is no allocation.
+//! The allocation is always exactly the allocator's size class for the length, so no capacity is
+//! stored and no slack is wasted. Size classes are spaced widely enough that repeated appends are
+//! not quadratic. An empty blob does not allocate.
 //!
-//! The three low bits of the pointer are the owner's to use ([`OneOf`](super::one_of::OneOf)). A blob
-//! that is lent by such an owner is changed in place; to put another in its place would lose the mark.
+//! The pointer's three low bits are reserved for the owner's tag ([`OneOf`](super::one_of::OneOf)).
+//! A blob borrowed from such an owner must be modified in place: replacing it would lose the tag.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
@@ -25,10 +25,10 @@ use crate::entry::round_up;
 
 const HEADER: usize = 4;
 const ALIGN: usize = MARKS;
-/// Longest content.
+/// Maximum length in bytes.
 const BYTES_MAX: usize = u32::MAX as usize - 4096;
 
-/// What all empty blobs point to: a length of zero.
+/// The zero-length header shared by all empty blobs.
 static EMPTY: u64 = 0;
 const _: () = assert!(align_of::<u64>() >= ALIGN && size_of::<u64>() >= HEADER);
 
@@ -39,14 +39,13 @@ pub(crate) struct Blob {
     owns: PhantomData<Box<[u8]>>,
 }
 
-// SAFETY: a blob owns its allocation, which holds plain bytes; what empty ones share is never
-// written.
+// SAFETY: a blob owns its allocation, which holds plain bytes. The shared `EMPTY` is never written.
 unsafe impl Send for Blob {}
-// SAFETY: through a shared reference it is only read.
+// SAFETY: shared references only allow reads.
 unsafe impl Sync for Blob {}
 
 impl Blob {
-    /// No bytes.
+    /// Creates an empty blob.
     pub(crate) const fn new() -> Blob {
         let at = (&raw const EMPTY).cast_mut().cast();
         // SAFETY: a static is not at address zero.
@@ -56,7 +55,7 @@ impl Blob {
     /// A copy of these bytes.
     ///
     /// # Panics
-    /// When they are nearly 4 GiB or more: callers have limits far below.
+    /// If the length is close to 4 GiB or more. Callers enforce much lower limits.
     pub(crate) fn copy_of(bytes: &[u8]) -> Blob {
         let mut blob = Blob::new();
         blob.resize(bytes.len());
@@ -64,14 +63,14 @@ impl Blob {
         blob
     }
 
-    /// Bytes of the allocation.
+    /// Allocation size in bytes.
     pub(crate) fn allocated(&self) -> usize {
         class_of(self.len())
     }
 
-    /// Makes it `len` bytes long; new ones are zero. Gives back what is not needed any more.
+    /// Resizes to `len` bytes, zero-filling new bytes and releasing excess memory.
     pub(crate) fn resize(&mut self, len: usize) {
-        assert!(len <= BYTES_MAX, "a packed collection of {len} bytes");
+        assert!(len <= BYTES_MAX, "packed collection too large: {len} bytes");
         let old = self.len();
         let (from, to) = (class_of(old), class_of(len));
         if from != to {
@@ -81,7 +80,7 @@ impl Blob {
             return;
         }
         if len > old {
-            // SAFETY: within the class that holds `len` bytes.
+            // SAFETY: in bounds, because the size class holds `len` bytes.
             unsafe { self.content().add(old).write_bytes(0, len - old) };
         }
         // SAFETY: the allocation begins with the length.
@@ -93,7 +92,7 @@ impl Blob {
         self.word.addr().get() % MARKS
     }
 
-    /// Where the allocation is: the word without its mark.
+    /// The untagged pointer to the allocation.
     #[inline]
     fn address(&self) -> *mut u8 {
         self.word.as_ptr().map_addr(|address| address & !(MARKS - 1))
@@ -101,20 +100,20 @@ impl Blob {
 
     #[inline]
     fn content(&self) -> *mut u8 {
-        // SAFETY: the allocation, or what empty blobs point to, begins with a header.
+        // SAFETY: both an allocation and `EMPTY` begin with a header.
         unsafe { self.address().add(HEADER) }
     }
 
-    /// Moves the bytes from an allocation of one class to one of another; 0 is none.
+    /// Reallocates from one size class to another; 0 means no allocation.
     fn reallocate(&mut self, from: usize, to: usize) {
         let mark = self.mark();
         if to == 0 {
-            // SAFETY: this class was allocated here.
+            // SAFETY: the pointer was allocated with this size class.
             unsafe { dealloc(self.address(), layout(from)) };
             self.word = Blob::new().word;
         } else {
             let new = layout(to);
-            // SAFETY: the present allocation has this class; the new size is not zero.
+            // SAFETY: the current allocation has size class `from`, and the new size is nonzero.
             let moved = unsafe {
                 if from == 0 { alloc(new) } else { realloc(self.address(), layout(from), to) }
             };
@@ -125,23 +124,23 @@ impl Blob {
     }
 }
 
-/// What the allocator takes for so many bytes.
+/// Size class for a blob of `len` bytes, including the header.
 #[inline]
 const fn class_of(len: usize) -> usize {
     if len == 0 { 0 } else { round_up(HEADER + len) }
 }
 
 fn layout(class: usize) -> Layout {
-    Layout::from_size_align(class, ALIGN).expect("far below the address space")
+    Layout::from_size_align(class, ALIGN).expect("size fits in isize")
 }
 
-/// Makes types that are nothing but a blob parts of a [`OneOf`](super::one_of::OneOf).
+/// Lets transparent wrappers of a blob be variants of a [`OneOf`](super::one_of::OneOf).
 macro_rules! parts {
     ($($name:ty),*) => {$(
         const _: () = assert!(size_of::<$name>() == size_of::<Blob>());
 
-        // SAFETY: it is nothing but the word of a blob, an address aligned to `MARKS`; a blob
-        // disregards marks in it.
+        // SAFETY: the type is just a blob pointer, aligned to `TAG_ALIGN`, and a blob ignores the
+        // tag bits.
         unsafe impl Part for $name {
             type Ref<'a> = &'a $name;
             type Mut<'a> = &'a mut $name;
@@ -149,32 +148,32 @@ macro_rules! parts {
             #[inline]
             fn into_word(self) -> NonNull<u8> {
                 let whole = ManuallyDrop::new(self);
-                // SAFETY: the type is nothing but its word, which is not used through it any more.
+                // SAFETY: the type has the layout of its word, and `self` is not used again.
                 unsafe { (&raw const whole).cast::<NonNull<u8>>().read() }
             }
 
             #[inline]
             unsafe fn from_word(word: NonNull<u8>) -> Self {
-                // SAFETY: the type is nothing but its word; the caller gives it up.
+                // SAFETY: the type has the layout of its word, and the caller transfers ownership.
                 unsafe { (&raw const word).cast::<$name>().read() }
             }
 
             #[inline]
             unsafe fn lend(word: &NonNull<u8>) -> &$name {
-                // SAFETY: the type is nothing but its word.
+                // SAFETY: the type has the layout of its word.
                 unsafe { &*(&raw const *word).cast() }
             }
 
             #[inline]
             unsafe fn lend_mut(word: &mut NonNull<u8>) -> &mut $name {
-                // SAFETY: the type is nothing but its word.
+                // SAFETY: the type has the layout of its word.
                 unsafe { &mut *(&raw mut *word).cast() }
             }
         }
     )*};
 }
 
-// All of them `repr(transparent)`.
+// All of these are `repr(transparent)`.
 parts!(Blob, Pack, IntSet);
 
 impl Deref for Blob {
@@ -182,7 +181,7 @@ impl Deref for Blob {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        // SAFETY: the header holds the length, and so many bytes behind it are initialised.
+        // SAFETY: the header holds the length, and that many bytes after it are initialised.
         unsafe {
             let len = self.address().cast::<u32>().read() as usize;
             std::slice::from_raw_parts(self.content(), len)
@@ -194,14 +193,14 @@ impl DerefMut for Blob {
     #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         let len = self.len();
-        // SAFETY: as in `deref`; `&mut self` makes this the only use.
+        // SAFETY: as in `deref`; `&mut self` guarantees exclusive access.
         unsafe { std::slice::from_raw_parts_mut(self.content(), len) }
     }
 }
 
 impl Drop for Blob {
     fn drop(&mut self) {
-        // Only its owner drops a marked one, and takes the mark off before.
+        // Only the owner may drop a tagged blob, and it clears the tag first.
         assert_eq!(self.mark(), 0, "a blob with an owner was replaced");
         let class = self.allocated();
         if class > 0 {
@@ -251,7 +250,7 @@ mod tests {
     #[should_panic(expected = "a blob with an owner was replaced")]
     fn a_marked_blob_is_not_replaced() {
         let mut word = Blob::copy_of(b"bytes").into_word().map_addr(|address| address | 1);
-        // SAFETY: the word came from a blob and is marked.
+        // SAFETY: the word came from a blob and is tagged.
         *unsafe { Blob::lend_mut(&mut word) } = Blob::new();
     }
 

@@ -1,8 +1,8 @@
-//! A piece of a list: elements with room to grow at either end.
+//! A list chunk: a buffer of elements that can grow at either end.
 //!
-//! As long as all of them are texts of one length, as ids and records often are, they are nothing but
-//! their bytes, one behind the other. With the first that differs all become elements of a listpack,
-//! which can be read from either end.
+//! While all elements are strings of the same length, as is common for IDs and records, they are
+//! stored back to back without framing (fixed-width encoding). The first element that differs
+//! converts the chunk to listpack entries, which can be read from either end.
 
 use super::codec;
 use super::item::{Item, Needle};
@@ -10,20 +10,20 @@ use super::list::End;
 use super::pack::{self, InvalidPack, Pack};
 use crate::entry::round_up;
 
-/// What a listpack has around its elements: its header and its end mark.
+/// Listpack overhead in bytes: header and terminator.
 pub(crate) const FRAME: usize = 7;
 
-/// How large a piece may become.
+/// Size limits of a chunk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ChunkLimit {
-    /// Bytes of the listpack that the piece is in an RDB file.
+    /// Maximum size in bytes, as a listpack in an RDB file.
     pub(crate) bytes: usize,
-    /// Elements.
+    /// Maximum number of elements.
     pub(crate) count: usize,
 }
 
 impl ChunkLimit {
-    /// The limit that `list-max-listpack-size` names.
+    /// Returns the limit for a `list-max-listpack-size` value.
     pub(crate) fn of_setting(setting: i64) -> ChunkLimit {
         match setting {
             1.. => ChunkLimit { bytes: 8192, count: setting as usize },
@@ -36,32 +36,32 @@ impl ChunkLimit {
         }
     }
 
-    /// The limit that a list of one piece must be under to count as small again.
+    /// The limit below which a single-chunk list converts back to the small encoding.
     pub(crate) fn half(self) -> ChunkLimit {
         ChunkLimit { bytes: self.bytes / 2, count: self.count / 2 }
     }
 }
 
-/// Elements at `start..end` of a buffer; the rest of it is room for more.
+/// Elements at `start..end` of a buffer; the rest is spare capacity.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Chunk {
     buffer: Box<[u8]>,
     start: u32,
     end: u32,
     count: u32,
-    /// How long each element is, if they are texts of one length; else 0.
+    /// Element length in the fixed-width encoding, otherwise 0.
     width: u32,
 }
 
 impl Chunk {
-    /// A piece of these elements.
+    /// Builds a chunk from a pack's elements.
     pub(crate) fn of_pack(pack: &Pack) -> Chunk {
         let mut chunk = Chunk::default();
         pack.iter().for_each(|item| chunk.push_back(item));
         chunk
     }
 
-    /// The piece that this listpack is.
+    /// Validates a listpack and converts it to a chunk.
     pub(crate) fn from_untrusted(listpack: &[u8]) -> Result<Chunk, InvalidPack> {
         let (elements, told) = pack::open_listpack(listpack)?;
         let (count, width) = match short_texts(elements) {
@@ -94,7 +94,7 @@ impl Chunk {
         self.buffer.len()
     }
 
-    /// How many bytes the elements take in a listpack.
+    /// Size of the elements in listpack encoding.
     #[inline]
     pub(crate) fn packed_len(&self) -> usize {
         match self.width {
@@ -103,7 +103,7 @@ impl Chunk {
         }
     }
 
-    /// Appends the elements as they are in a listpack.
+    /// Appends the elements to `out` in listpack encoding.
     pub(crate) fn write_packed(&self, out: &mut Vec<u8>) {
         if self.width == 0 {
             return out.extend_from_slice(&self.buffer[self.start as usize..self.end as usize]);
@@ -130,23 +130,23 @@ impl Chunk {
         self.iter_between(self.start as usize, self.end as usize)
     }
 
-    /// The elements from this index on.
+    /// Iterates over the elements starting at `index`.
     pub(crate) fn iter_from(&self, index: usize) -> ChunkIter<'_> {
         self.iter_between(self.place(index), self.end as usize)
     }
 
-    /// Those before and at this index, for walking backwards.
+    /// The elements up to and including `index`, for reverse iteration.
     pub(crate) fn iter_through(&self, index: usize) -> ChunkIter<'_> {
         self.iter_between(self.start as usize, self.place(index + 1))
     }
 
-    /// Whether the element is as the others are, where those are texts of one length.
+    /// Whether the chunk is fixed-width and `item` is a string of that width.
     #[inline]
     fn is_like_others(&self, item: Item<'_>) -> bool {
         self.width != 0 && matches!(item, Item::Bytes(text) if text.len() == self.width as usize)
     }
 
-    /// Whether an element may join.
+    /// Whether `item` can be added within `limit`.
     #[inline]
     pub(crate) fn fits(&self, item: Item<'_>, limit: ChunkLimit) -> bool {
         let bytes = if self.is_like_others(item) {
@@ -157,12 +157,12 @@ impl Chunk {
         bytes <= limit.bytes && self.count() < limit.count
     }
 
-    /// Whether the whole piece is under the limit.
+    /// Whether the chunk is within `limit`.
     pub(crate) fn within(&self, limit: ChunkLimit) -> bool {
         self.packed_len() + FRAME <= limit.bytes && self.count() <= limit.count
     }
 
-    /// Takes the form in which this element can join, and tells how many bytes it then takes.
+    /// Switches to an encoding that can hold `item` and returns the item's encoded size.
     #[inline]
     fn need_for(&mut self, item: Item<'_>) -> usize {
         if self.count > 0 {
@@ -188,7 +188,7 @@ impl Chunk {
         }
     }
 
-    /// Makes the elements those of a listpack, with room for `more` bytes behind them.
+    /// Converts to listpack encoding, with spare capacity for `more` bytes at the end.
     #[cold]
     fn make_packed(&mut self, more: usize) {
         let len = self.packed_len();
@@ -197,7 +197,7 @@ impl Chunk {
         *self = Chunk { buffer, start: 0, end: narrow(len), count: self.count, width: 0 };
     }
 
-    /// Writes an element over the `need` bytes at `at`, in the present form.
+    /// Writes an element over the `need` bytes at `at`, in the current encoding.
     #[inline]
     fn put(&mut self, at: usize, need: usize, item: Item<'_>) {
         let out = &mut self.buffer[at..at + need];
@@ -207,7 +207,7 @@ impl Chunk {
         }
     }
 
-    /// The element at a place, and the place behind it.
+    /// Returns the element at offset `at` and the offset of the next one.
     #[inline]
     fn element(&self, at: usize) -> (Item<'_>, usize) {
         match self.width as usize {
@@ -238,8 +238,8 @@ impl Chunk {
         self.count += 1;
     }
 
-    /// Makes room for `need` bytes at one end: by sliding the elements to the other end where the
-    /// buffer is large enough, else with a larger buffer, whose whole new room lies at that end.
+    /// Reserves `need` bytes at one end. Slides the elements to the other end if the buffer is
+    /// large enough; otherwise reallocates, putting all spare capacity at the requested end.
     #[cold]
     fn make_room(&mut self, need: usize, at_front: bool) {
         let (used, wanted) = (self.used(), self.used() + need);
@@ -254,7 +254,7 @@ impl Chunk {
         }
     }
 
-    /// Moves the elements to another buffer, to its end or to its beginning.
+    /// Moves the elements to the start or end of a new buffer.
     fn move_to(&mut self, mut buffer: Box<[u8]>, to_end: bool) {
         let used = self.used();
         let to = if to_end { buffer.len() - used } else { 0 };
@@ -262,15 +262,15 @@ impl Chunk {
         (self.buffer, self.start, self.end) = (buffer, narrow(to), narrow(to + used));
     }
 
-    /// Gives back what is reserved beyond the present elements, if that is much.
+    /// Shrinks the buffer if that saves at least an eighth of it.
     pub(crate) fn give_back(&mut self) {
         if round_up(self.used()) <= self.buffer.len() / 8 * 7 {
             self.move_to(room(self.used()), false);
         }
     }
 
-    /// A piece for this element that takes the whole buffer that the limit allows at once, if the
-    /// piece is expected to fill with more of them.
+    /// Creates an empty chunk for `item`. Preallocates up to the limit if similar elements are
+    /// expected to fill it.
     pub(crate) fn expecting_more(item: Item<'_>, limit: ChunkLimit, at_front: bool) -> Chunk {
         let fills = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
         let room = if fills { limit.bytes } else { 0 };
@@ -286,7 +286,7 @@ impl Chunk {
         }
     }
 
-    /// Shows the element at one end to `visit`, then removes it.
+    /// Passes the element at one end to `visit`, then removes it.
     #[inline]
     pub(crate) fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let item = if end == End::Front { self.iter().next() } else { self.iter().next_back() };
@@ -295,7 +295,7 @@ impl Chunk {
         Some(seen)
     }
 
-    /// Removes `count` elements, no more than there are, at one end.
+    /// Removes `count` elements at one end. `count` must not exceed the element count.
     pub(crate) fn drop_at(&mut self, end: End, count: usize) {
         match end {
             End::Front => self.start = narrow(self.place(count)),
@@ -304,8 +304,8 @@ impl Chunk {
         self.count -= narrow(count);
     }
 
-    /// The place of the element with this index (the end, for the index after the last), walking
-    /// from the nearer end where they differ in length.
+    /// Byte offset of the element at `index`, or the end offset for one past the last.
+    /// Variable-width chunks are walked from the nearer end.
     pub(crate) fn place(&self, index: usize) -> usize {
         if self.width != 0 {
             return self.start as usize + index * self.width as usize;
@@ -330,7 +330,7 @@ impl Chunk {
         self.count += 1;
     }
 
-    /// Puts another element in the place of the one with this index.
+    /// Replaces the element at `index`.
     pub(crate) fn replace(&mut self, index: usize, item: Item<'_>) {
         let new = self.need_for(item);
         let at = self.place(index);
@@ -345,7 +345,7 @@ impl Chunk {
         self.count -= 1;
     }
 
-    /// Makes `new` bytes of the `old` ones at `at`, and tells where they are now.
+    /// Resizes the `old` bytes at `at` to `new` bytes and returns their new offset.
     fn splice(&mut self, at: usize, old: usize, new: usize) -> usize {
         let offset = at - self.start as usize;
         if self.end as usize + new > self.buffer.len() + old {
@@ -357,7 +357,7 @@ impl Chunk {
         at
     }
 
-    /// Moves the elements from this index on into a piece of their own.
+    /// Splits off the elements starting at `index` into a new chunk.
     pub(crate) fn split_off(&mut self, index: usize) -> Chunk {
         let at = self.place(index);
         let mut rest = Chunk {
@@ -381,8 +381,8 @@ impl Chunk {
         other.iter().for_each(|item| self.push_back(item));
     }
 
-    /// Removes those elements that are the needle, except the first `spared` and what is beyond
-    /// `budget`. Both numbers go down by what was met.
+    /// Removes up to `budget` elements matching `needle`, after skipping the first `skip` matches.
+    /// Decrements both counters accordingly.
     pub(crate) fn remove_matches(
         &mut self,
         needle: Needle<'_>,
@@ -415,7 +415,7 @@ impl Chunk {
     }
 }
 
-/// How many elements there are and how long each is, if they are short texts of one length.
+/// Returns the element count and width if all elements are short strings of equal length.
 fn short_texts(elements: &[u8]) -> Option<(usize, usize)> {
     let code = *elements.first()?;
     let width = codec::short_text_len(code).filter(|width| *width > 0)?;
@@ -427,7 +427,8 @@ fn short_texts(elements: &[u8]) -> Option<(usize, usize)> {
     are_alike.then_some((count, width))
 }
 
-/// How many elements there are and how long each is, 0 unless they are texts of one length.
+/// Validates the elements and returns their count and width. The width is 0 unless all are strings
+/// of equal length.
 fn survey(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     let (mut at, mut count, mut width) = (0, 0, None);
     while at < elements.len() {
@@ -442,11 +443,11 @@ fn survey(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     Ok((count, width.unwrap_or(0)))
 }
 
-/// Copies a text; what stands behind it in `out` is overwritten later. For short ones that is much faster than a call
-/// for just their bytes.
+/// Copies a string, possibly clobbering the bytes after it in `out`, which the caller overwrites
+/// later. For short strings this is much faster than an exact-length `memcpy`.
 #[inline]
 fn copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
-    // A fixed length: of a loop over words the compiler would make that call again.
+    // Use a fixed length: the compiler would turn a word loop back into `memcpy`.
     const SHORT: usize = 32;
     if len <= SHORT
         && let Some(text) = source[from..].first_chunk::<SHORT>()
@@ -458,13 +459,13 @@ fn copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
     }
 }
 
-/// A buffer for so many bytes: as large as the allocator makes it anyway. Its classes are far enough
-/// apart that pushing one by one is not quadratic.
+/// Allocates a buffer rounded up to the allocator's size class. Classes are spaced widely enough
+/// that repeated pushes are not quadratic.
 fn room(bytes: usize) -> Box<[u8]> {
     vec![0; round_up(bytes)].into()
 }
 
-/// Writes elements as they are in a listpack at the beginning of `out`.
+/// Writes elements in listpack encoding at the start of `out`.
 fn pack_into<'a>(items: impl Iterator<Item = Item<'a>>, out: &mut [u8]) {
     let mut to = 0;
     for item in items {
@@ -474,10 +475,10 @@ fn pack_into<'a>(items: impl Iterator<Item = Item<'a>>, out: &mut [u8]) {
     }
 }
 
-/// Stands for the width of bare elements.
+/// Special `width` value that denotes bare elements.
 const BARE: usize = usize::MAX;
 
-/// Elements of a piece, or of a list that is smaller than that, from either end.
+/// Double-ended iterator over a chunk or a packed list.
 #[derive(Clone)]
 pub(crate) struct ChunkIter<'a> {
     bytes: &'a [u8],
@@ -487,7 +488,7 @@ pub(crate) struct ChunkIter<'a> {
 }
 
 impl<'a> ChunkIter<'a> {
-    /// The elements of a pack at `front..back`. Backwards each step costs all that is before it.
+    /// Iterates over a pack's elements at `front..back`. Each backward step is O(n).
     pub(crate) fn over_pack(pack: &'a Pack, front: usize, back: usize) -> Self {
         ChunkIter { bytes: pack.stored(), front, back, width: BARE }
     }
@@ -511,7 +512,7 @@ impl<'a> ChunkIter<'a> {
 }
 
 impl ChunkIter<'_> {
-    /// No elements.
+    /// An empty iterator.
     pub(crate) const NONE: ChunkIter<'static> =
         ChunkIter { bytes: &[], front: 0, back: 0, width: 0 };
 }
@@ -558,5 +559,5 @@ impl DoubleEndedIterator for ChunkIter<'_> {
 }
 
 fn narrow(size: usize) -> u32 {
-    u32::try_from(size).expect("a piece of a list is below 4 GiB")
+    u32::try_from(size).expect("a list chunk is below 4 GiB")
 }

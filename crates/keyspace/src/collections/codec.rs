@@ -1,7 +1,7 @@
-//! The byte form of one packed element, as Redis's listpacks have it.
+//! Encoding of a single element in Redis's listpack format.
 //!
-//! An element is its encoding byte with what belongs to it, the data, and then the length of all
-//! that written so that it can be read from the right ("back length"):
+//! An element consists of an encoding header, the data, and their combined length, encoded to be
+//! read from right to left (the "back length"):
 //!
 //! ```text
 //! 0nnnnnnn                         a number 0..=127
@@ -12,46 +12,46 @@
 //! F1 / F2 / F3 / F4 number         of 16 / 24 / 32 / 64 bits, little endian
 //! ```
 //!
-//! A *bare* element is one without its back length: what a [`Pack`](super::pack::Pack) is made of,
-//! which is read from the left only. [`read`] and [`skip`] trust the bytes as far as memory safety allows (a lie panics on a bound);
-//! bytes from outside go through [`checked_end`] first.
+//! A *bare* element omits the back length. A [`Pack`](super::pack::Pack) consists of bare elements
+//! and can only be read forwards. [`read`] and [`skip`] assume valid input but are memory safe
+//! (corrupt input panics on a bounds check). Untrusted input must pass [`checked_end`] first.
 
 use super::item::Item;
 
-/// Ends a packed sequence.
+/// The listpack terminator.
 pub(crate) const END: u8 = 0xff;
 
-/// How many bytes the element takes, back length included.
+/// Encoded size of the element, including the back length.
 #[inline]
 pub(crate) fn encoded_len(item: Item<'_>) -> usize {
     let body = body_len(item);
     body + back_len(body)
 }
 
-/// How many bytes a text of this length takes, back length included.
+/// Encoded size of a string of `len` bytes, including the back length.
 #[inline]
 pub(crate) fn encoded_len_of_text(len: usize) -> usize {
     let body = body_len_of_text(len);
     body + back_len(body)
 }
 
-/// The longest text whose length stands in its encoding byte.
+/// Maximum string length that fits in the encoding byte.
 pub(crate) const SHORT_TEXT_MAX: usize = 63;
 
-/// The encoding byte of a text of at most [`SHORT_TEXT_MAX`] bytes.
+/// The encoding byte for a string of at most [`SHORT_TEXT_MAX`] bytes.
 #[inline]
 pub(crate) fn short_text_code(len: usize) -> u8 {
     debug_assert!(len <= SHORT_TEXT_MAX);
     0x80 | len as u8
 }
 
-/// The length of the text that this byte begins, if it is such a text.
+/// Returns the string length if `code` is the encoding byte of a short string.
 #[inline]
 pub(crate) fn short_text_len(code: u8) -> Option<usize> {
     (0x80..=0xbf).contains(&code).then_some((code & 0x3f) as usize)
 }
 
-/// How many bytes stand before a text of this length.
+/// Header size for a string of `len` bytes.
 pub(crate) fn text_head_len(len: usize) -> usize {
     body_len_of_text(len) - len
 }
@@ -65,7 +65,7 @@ fn body_len_of_text(len: usize) -> usize {
     }
 }
 
-/// How many bytes the bare element takes.
+/// Encoded size of the bare element.
 #[inline]
 pub(crate) fn body_len(item: Item<'_>) -> usize {
     match item {
@@ -81,7 +81,7 @@ pub(crate) fn body_len(item: Item<'_>) -> usize {
     }
 }
 
-/// How many bytes the back length of a bare element of `body` bytes takes.
+/// Size of the back length for a bare element of `body` bytes.
 #[inline]
 pub(crate) fn back_len(body: usize) -> usize {
     match body {
@@ -157,13 +157,13 @@ pub(crate) fn write_back_len(out: &mut [u8], body: usize) {
     let width = back_len(body);
     let mut rest = body;
     for at in (0..width).rev() {
-        // All but the leftmost byte say that more stands to their left.
+        // All but the leftmost byte have the continuation bit set.
         out[at] = (rest & 127) as u8 | if at == 0 { 0 } else { 128 };
         rest >>= 7;
     }
 }
 
-/// The body's length and where its data begins.
+/// Returns the body's length and the offset of its data.
 #[inline]
 fn body_at(bytes: &[u8], at: usize) -> (usize, usize) {
     let code = bytes[at];
@@ -191,18 +191,18 @@ fn le_uint(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
-/// The element at `at` and where the next one begins.
+/// Returns the element at `at` and the offset of the next one.
 #[inline]
 pub(crate) fn read(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     let (item, end) = read_bare(bytes, at);
     (item, end + back_len(end - at))
 }
 
-/// The bare element at `at` and where it ends.
+/// Returns the bare element at `at` and its end offset.
 #[inline(always)]
 pub(crate) fn read_bare(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     let code = bytes[at];
-    // Short strings first: they are what lists and hashes are mostly made of.
+    // Fast path: most list and hash elements are short strings.
     if (0x80..=0xbf).contains(&code) {
         let end = at + 1 + (code & 0x3f) as usize;
         return (Item::Bytes(&bytes[at + 1..end]), end);
@@ -210,7 +210,7 @@ pub(crate) fn read_bare(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     read_other(bytes, at)
 }
 
-/// The same for numbers and long strings.
+/// Slow path of `read_bare`, for integers and long strings.
 #[inline]
 fn read_other(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     let code = bytes[at];
@@ -231,7 +231,7 @@ fn read_other(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     (item, at + body)
 }
 
-/// Where the bare element at `at` ends.
+/// Returns the end offset of the bare element at `at`.
 #[inline]
 pub(crate) fn skip_bare(bytes: &[u8], at: usize) -> usize {
     match bytes[at] {
@@ -241,14 +241,14 @@ pub(crate) fn skip_bare(bytes: &[u8], at: usize) -> usize {
     }
 }
 
-/// Where the element after the one at `at` begins.
+/// Returns the offset of the element after the one at `at`.
 #[inline]
 pub(crate) fn skip(bytes: &[u8], at: usize) -> usize {
     let (body, _) = body_at(bytes, at);
     at + body + back_len(body)
 }
 
-/// Where the element that ends just before `at` begins.
+/// Returns the offset of the element that ends at `at`.
 #[inline]
 pub(crate) fn step_back(bytes: &[u8], at: usize) -> usize {
     let mut body = 0;
@@ -265,8 +265,8 @@ pub(crate) fn step_back(bytes: &[u8], at: usize) -> usize {
     }
 }
 
-/// Where the element at `at` ends, if what stands there is an element that lies within `bytes` and
-/// has the right back length.
+/// Returns the end offset of the element at `at` if it is well formed, in bounds and has the
+/// correct back length.
 pub(crate) fn checked_end(bytes: &[u8], at: usize) -> Option<usize> {
     let rest = bytes.get(at..)?;
     let head = match *rest.first()? {

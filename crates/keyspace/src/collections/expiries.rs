@@ -1,37 +1,37 @@
-//! When the fields of a hash end.
+//! Expiry times of hash fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_types::UnixMillis;
 
-/// The ends of those fields that have one.
+/// Expiry times of the fields that have a TTL.
 #[derive(Debug, Clone)]
 pub(crate) enum Expiries {
-    /// Few, in one piece: the end, the length of the name and the name of each, earliest first.
+    /// Packed entries of expiry time, name length and name, earliest first.
     Few(Vec<u8>),
-    /// Many.
+    /// The indexed encoding, for many fields or long names.
     Many(Box<Maps>),
 }
 
-/// Ends that are found by field and by time.
+/// Expiry times indexed by field and by time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Maps {
     by_field: BTreeMap<Box<[u8]>, i64>,
     by_time: BTreeSet<(i64, Box<[u8]>)>,
-    /// What the fields' names take, in both.
+    /// Total size of the field names in both maps.
     name_bytes: usize,
 }
 
-/// What is looked through from its beginning is no longer than this.
+/// Maximum size of the packed encoding, which is searched linearly.
 const FEW_BYTES_MAX: usize = 1024;
-/// What an entry of both maps takes besides the name, roughly: two pointers with lengths, two
-/// numbers, and the unused part of the maps' nodes.
+/// Approximate overhead per field across both maps: two fat pointers, two timestamps and unused
+/// node capacity.
 const ENTRY_BYTES: usize = 2 * (size_of::<(i64, Box<[u8]>)>() * 3 / 2);
 
-/// An end, and whose it is.
+/// An expiry time and its field name.
 type End<'a> = (i64, &'a [u8]);
 
-/// The first of few ends, and what follows it.
+/// Splits the first entry off the packed encoding.
 fn split(few: &[u8]) -> Option<(End<'_>, &[u8])> {
     let (at, rest) = few.split_first_chunk()?;
     let (len, rest) = rest.split_first()?;
@@ -99,7 +99,7 @@ impl Expiries {
         Some(UnixMillis(at))
     }
 
-    /// A copy, by field.
+    /// Returns a copy keyed by field.
     pub(crate) fn by_field(&self) -> BTreeMap<Box<[u8]>, i64> {
         match self {
             Expiries::Few(few) => each(few).map(|(at, field)| (field.into(), at)).collect(),
@@ -107,7 +107,7 @@ impl Expiries {
         }
     }
 
-    /// The earliest end.
+    /// The earliest expiry time.
     pub(crate) fn first(&self) -> Option<UnixMillis> {
         let first = match self {
             Expiries::Few(few) => split(few).map(|((at, _), _)| at),
@@ -116,7 +116,7 @@ impl Expiries {
         first.map(UnixMillis)
     }
 
-    /// The latest end.
+    /// The latest expiry time.
     pub(crate) fn last(&self) -> Option<UnixMillis> {
         let last = match self {
             Expiries::Few(few) => each(few).last().map(|(at, _)| at),
@@ -137,13 +137,13 @@ impl Expiries {
         };
         let before = each(few).take_while(|other| *other < (at.0, field));
         let start: usize = before.map(|(_, other)| bytes_of(other)).sum();
-        // Most hashes have as many as they will ever have.
+        // Most hashes never gain more TTLs, so do not over-allocate.
         few.reserve_exact(bytes_of(field));
         let entry = at.0.to_le_bytes().into_iter().chain([len]).chain(field.iter().copied());
         few.splice(start..start, entry);
     }
 
-    /// The maps, which it becomes if it has none.
+    /// Converts to the indexed encoding if necessary and returns the maps.
     fn maps(&mut self) -> &mut Maps {
         if let Expiries::Few(few) = self {
             let mut maps = Box::<Maps>::default();
@@ -152,7 +152,7 @@ impl Expiries {
         }
         match self {
             Expiries::Many(maps) => maps,
-            Expiries::Few(_) => unreachable!("it has just become many"),
+            Expiries::Few(_) => unreachable!("converted above"),
         }
     }
 
@@ -171,7 +171,7 @@ impl Expiries {
         }
     }
 
-    /// The fields whose time has come, earliest first and at most so many: those that end before `now`.
+    /// Returns up to `max` fields that expired before `now`, earliest first.
     pub(crate) fn due(&self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
         let is_due = |at: i64| now.0 > at;
         match self {
@@ -186,7 +186,7 @@ impl Expiries {
         }
     }
 
-    /// How many fields have ended by now.
+    /// Number of fields that expired before `now`.
     pub(crate) fn due_len(&self, now: UnixMillis) -> usize {
         let is_due = |at: i64| now.0 > at;
         match self {
@@ -195,7 +195,7 @@ impl Expiries {
         }
     }
 
-    /// Fields with their ends, in the order of their names.
+    /// Iterates over fields and their expiry times, sorted by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
         let mut all: Vec<(&[u8], UnixMillis)> = match self {
             Expiries::Few(few) => each(few).map(|(at, field)| (field, UnixMillis(at))).collect(),
@@ -212,7 +212,7 @@ impl Expiries {
 mod tests {
     use super::*;
 
-    /// Few and many answer alike, whatever is set and removed.
+    /// Both encodings give the same results after any sequence of updates.
     #[test]
     fn few_are_like_many() {
         let (mut few, mut many) = (Expiries::default(), Expiries::default());

@@ -1,8 +1,8 @@
-//! Large values as they were at some moment, to be read while others change them.
+//! Point-in-time views of large values, readable while the original is modified.
 //!
-//! Taking a table costs a copy of its groups, about twelve bytes for each element: the records stay where
-//! they are. Whoever changes the collection afterwards leaves the old records to those who still read
-//! them. What is no table is copied.
+//! Freezing a hash table copies only its groups, about twelve bytes per element; the records are
+//! shared. Later writes retire the old records, which stay alive for the readers (copy-on-write).
+//! Other values are copied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use super::record::{FieldRecord, MemberRecord, Record, ScoreRecord};
 use crate::table::{Groups, Table};
 use crate::value::{Str, Value, ValueRef};
 
-/// From so many elements a table is worth freezing: below, it is read about as fast.
+/// Minimum element count for freezing a table. Smaller ones are about as fast to read directly.
 const ELEMENTS_MIN: usize = 2048;
-/// From so many bytes anything else is.
+/// Minimum size in bytes for freezing any other value.
 const BYTES_MIN: usize = 64 << 10;
 
-/// A value as it was when it was frozen.
+/// A point-in-time view of a value.
 #[derive(Debug)]
 pub enum Frozen {
     /// A set.
@@ -28,27 +28,27 @@ pub enum Frozen {
     Hash(FrozenHash),
     /// A sorted set.
     ZSet(FrozenZSet),
-    /// A copy of something else.
+    /// A copy of a value of any other type.
     Copy(Value),
 }
 
-/// Members without order.
+/// A frozen set, unordered.
 #[derive(Debug)]
 pub struct FrozenSet(pub(super) Records<MemberRecord>);
 
-/// Fields with values, and when some of them end.
+/// A frozen hash, including field expiry times.
 #[derive(Debug)]
 pub struct FrozenHash {
     pub(super) fields: Records<FieldRecord>,
     pub(super) ends: BTreeMap<Box<[u8]>, i64>,
 }
 
-/// Members with scores, in no order.
+/// A frozen sorted set: members and scores, unordered.
 #[derive(Debug)]
 pub struct FrozenZSet(pub(super) Records<ScoreRecord>);
 
 impl ValueRef<'_> {
-    /// The value as it is now, if it is so large that reading it takes longer than others should wait.
+    /// Freezes the value if reading it under the lock would block other clients for too long.
     pub fn freeze_if_large(&self) -> Option<Frozen> {
         let is_large = match *self {
             ValueRef::Hash(hash) if hash.len() >= ELEMENTS_MIN => {
@@ -78,8 +78,8 @@ impl ValueRef<'_> {
 }
 
 impl FrozenSet {
-    /// How many members there are.
-    #[allow(clippy::len_without_is_empty, reason = "it is large")]
+    /// Number of members.
+    #[allow(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
         self.0.groups.len()
     }
@@ -91,18 +91,18 @@ impl FrozenSet {
 }
 
 impl FrozenHash {
-    /// How many fields there are.
-    #[allow(clippy::len_without_is_empty, reason = "it is large")]
+    /// Number of fields.
+    #[allow(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
         self.fields.groups.len()
     }
 
-    /// When the first of them ends, if one does.
+    /// The earliest field expiry time, if any.
     pub fn next_expiry(&self) -> Option<UnixMillis> {
         self.ends.values().min().copied().map(UnixMillis)
     }
 
-    /// The fields, their values, and when they end.
+    /// Iterates over fields, values and expiry times.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<UnixMillis>)> {
         self.fields.iter().map(|found| {
             let end = self.ends.get(found.field).copied().map(UnixMillis);
@@ -112,8 +112,8 @@ impl FrozenHash {
 }
 
 impl FrozenZSet {
-    /// How many members there are.
-    #[allow(clippy::len_without_is_empty, reason = "it is large")]
+    /// Number of members.
+    #[allow(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
         self.0.groups.len()
     }
@@ -124,7 +124,7 @@ impl FrozenZSet {
     }
 }
 
-/// Records that are no longer in their collection but still read.
+/// Records removed from their collection but still referenced by readers.
 pub(crate) struct Grave<R: Record> {
     records: Mutex<Vec<R>>,
     tables: Mutex<Vec<Table<R>>>,
@@ -137,21 +137,21 @@ impl<R: Record> Default for Grave<R> {
 }
 
 impl<R: Record> Grave<R> {
-    /// Keeps a record for those who read it.
+    /// Keeps a removed record alive for its readers.
     pub(crate) fn take(&self, record: R) {
         self.records.lock().push(record);
     }
 
-    /// Keeps all records of a collection that goes.
+    /// Keeps all records of a dropped collection alive.
     pub(crate) fn take_all(&self, table: Table<R>) {
         self.tables.lock().push(table);
     }
 }
 
-/// The records that a collection had.
+/// A collection's records at the time of the freeze.
 pub(crate) struct Records<R: Record> {
     groups: Groups,
-    /// Lives as long as anybody reads; the collection knows it meanwhile.
+    /// Kept alive by the readers; the collection holds a weak reference.
     _grave: Arc<Grave<R>>,
 }
 
@@ -163,8 +163,8 @@ impl<R: Record> std::fmt::Debug for Records<R> {
 
 impl<R: Record> Records<R> {
     /// # Safety
-    /// These groups name the live records of a collection that from now on leaves to the grave, unchanged,
-    /// whatever it would change or drop.
+    /// `groups` must point to the live records of a collection. From now on, that collection must
+    /// move each record to `retired`, unmodified, instead of changing or dropping it.
     #[allow(unsafe_code)]
     pub(crate) unsafe fn new(groups: Groups, grave: Arc<Grave<R>>) -> Records<R> {
         Records { groups, _grave: grave }
@@ -172,7 +172,8 @@ impl<R: Record> Records<R> {
 
     #[allow(unsafe_code)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = R::View<'_>> {
-        // SAFETY: `new` was promised that the records stay as they are while the grave lives.
+        // SAFETY: by the contract of `new`, the records stay valid and unchanged while `_retired`
+        // lives.
         self.groups.raws().map(|raw| unsafe { R::view(raw) })
     }
 }

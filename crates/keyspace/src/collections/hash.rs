@@ -1,8 +1,8 @@
 //! Hashes: fields with values.
 //!
-//! A small hash is one packed sequence of field, value, field, value; a large one a table of
-//! records that hold both. Either gets a part of its own for the fields that end by themselves, once
-//! there has been one. A hash does not know the time: who lends it takes the due fields out first.
+//! A small hash is one packed sequence of alternating fields and values; a large one is a hash
+//! table of field/value records. Either is wrapped with expiry metadata once a field gets a TTL. A
+//! hash has no clock: the caller removes expired fields before exposing it.
 
 use std::collections::BTreeMap;
 
@@ -18,18 +18,18 @@ use super::record::{FieldRecord, FieldView};
 use super::repeats;
 use crate::value::{Encoding, EncodingLimits};
 
-/// Fields with values.
+/// A map from fields to values.
 pub struct Hash {
-    /// Special are those that have had fields with an end.
+    /// `Special` if any field has ever had a TTL.
     body: Body,
 }
 
 type Body = OneOf<Pack, Box<Index<FieldRecord>>, Box<Expiring>>;
 
-/// A hash that has had fields with an end.
+/// A hash that has had fields with a TTL.
 #[derive(Clone)]
 struct Expiring {
-    /// In one of the other forms.
+    /// Always packed or large.
     plain: Hash,
     expiries: Expiries,
 }
@@ -64,15 +64,15 @@ impl std::fmt::Debug for Hash {
 }
 
 impl Hash {
-    /// A hash without fields.
+    /// Creates an empty hash.
     pub fn new() -> Hash {
         Hash { body: Body::packed(Pack::new()) }
     }
 
-    /// The hash that a packed sequence of field, value, field, value is.
+    /// Builds a hash from a packed sequence of alternating fields and values.
     ///
     /// # Errors
-    /// When a value is missing or a field stands twice.
+    /// If a value is missing or a field is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Hash, InvalidPack> {
         if !pack.len().is_multiple_of(2) || repeats(pack.iter().step_by(2)) {
             return Err(InvalidPack);
@@ -86,7 +86,7 @@ impl Hash {
         Ok(hash)
     }
 
-    /// The packed sequence, while the hash is small and no field ends.
+    /// Returns the pack if the hash is small and no field has a TTL.
     pub fn as_pack(&self) -> Option<&Pack> {
         match self.body.get() {
             Form::Packed(pack) => Some(pack),
@@ -101,7 +101,7 @@ impl Hash {
         }
     }
 
-    /// The fields as they are now, if there are many.
+    /// Returns a point-in-time view if the hash is stored as a table.
     pub(super) fn freeze(&self) -> Option<FrozenHash> {
         match self.body.get() {
             Form::Packed(_) => None,
@@ -115,7 +115,7 @@ impl Hash {
         }
     }
 
-    /// How many fields there are.
+    /// Number of fields.
     pub fn len(&self) -> usize {
         match self.body.get() {
             Form::Packed(pack) => pack.len() / 2,
@@ -124,7 +124,7 @@ impl Hash {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the hash is empty.
     pub fn is_empty(&self) -> bool {
         match self.body.get() {
             Form::Packed(pack) => pack.is_empty(),
@@ -145,7 +145,7 @@ impl Hash {
         }
     }
 
-    /// How many bytes the hash has reserved outside its own struct.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
             Form::Packed(pack) => pack.allocated(),
@@ -171,7 +171,7 @@ impl Hash {
         }
     }
 
-    /// Asks the processor to fetch these fields of a large hash.
+    /// Prefetches these fields of a large hash.
     pub(crate) fn prefetch(&self, fields: &[&[u8]]) {
         match self.body.get() {
             Form::Packed(_) => {}
@@ -180,7 +180,7 @@ impl Hash {
         }
     }
 
-    /// Whether there is such a field.
+    /// Whether the field exists.
     pub fn contains(&self, field: &[u8]) -> bool {
         match self.body.get() {
             Form::Packed(pack) => pack.find(field, 2).is_some(),
@@ -189,7 +189,7 @@ impl Hash {
         }
     }
 
-    /// Sets a field's value; true if the field is new. It does not end any more.
+    /// Sets a field's value and clears its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
         if let Form::Special(expiring) = self.body.get_mut() {
@@ -198,7 +198,7 @@ impl Hash {
         self.set_value(field, value, limits)
     }
 
-    /// Sets a field's value and leaves alone when it ends; true if the field is new.
+    /// Sets a field's value and keeps its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
         if let Form::Special(expiring) = self.body.get_mut() {
@@ -228,7 +228,7 @@ impl Hash {
         }
     }
 
-    /// Removes a field; false if there was none.
+    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.body.get_mut() {
             Form::Packed(pack) => {
@@ -244,7 +244,7 @@ impl Hash {
         }
     }
 
-    // --- fields that end
+    // --- field expiry
 
     fn expiries(&self) -> Option<&Expiries> {
         match self.body.get() {
@@ -253,12 +253,12 @@ impl Hash {
         }
     }
 
-    /// When the field ends, if it does.
+    /// The field's expiry time, if any.
     pub fn field_expiry(&self, field: &[u8]) -> Option<UnixMillis> {
         self.expiries()?.get(field)
     }
 
-    /// Sets when a field ends, or that it does not. Does nothing if there is no such field.
+    /// Sets or clears a field's expiry time. Does nothing if the field does not exist.
     pub fn set_field_expiry(&mut self, field: &[u8], at: Option<UnixMillis>) {
         if !self.contains(field) {
             return;
@@ -276,51 +276,51 @@ impl Hash {
         }
     }
 
-    /// The earliest end of a field.
+    /// The earliest field expiry time.
     #[inline]
     pub fn next_expiry(&self) -> Option<UnixMillis> {
         self.expiries()?.first()
     }
 
-    /// How many fields have an end.
+    /// Number of fields with a TTL.
     pub fn expiring_len(&self) -> usize {
         self.expiries().map_or(0, Expiries::len)
     }
 
-    /// Fields that have an end, with it, in the order of their names.
+    /// Iterates over the fields with a TTL and their expiry times, sorted by name.
     pub fn field_expiries(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
         self.expiries().into_iter().flat_map(Expiries::iter)
     }
 
-    /// Whether there are fields whose time has come: by Redis's rule those that end before `now`.
+    /// Whether any field has expired. As in Redis, its expiry time must be strictly before `now`.
     #[inline]
     pub fn has_due(&self, now: UnixMillis) -> bool {
         self.next_expiry().is_some_and(|at| now > at)
     }
 
-    /// Whether that is true of all fields, so that nothing is left to show.
+    /// Whether all fields have expired, leaving the hash logically empty.
     pub fn is_all_due(&self, now: UnixMillis) -> bool {
         self.expiries().is_some_and(|expiries| {
             expiries.len() == self.len() && expiries.last().is_some_and(|at| now > at)
         })
     }
 
-    /// The fields whose time has come, earliest first.
+    /// The expired fields, earliest first.
     pub(crate) fn due(&self, now: UnixMillis) -> Vec<Box<[u8]>> {
         self.expiries().map(|expiries| expiries.due(now, usize::MAX)).unwrap_or_default()
     }
 
-    /// How many they are.
+    /// Number of expired fields.
     pub(crate) fn due_len(&self, now: UnixMillis) -> usize {
         self.expiries().map_or(0, |expiries| expiries.due_len(now))
     }
 
-    /// Removes the fields whose time has come and returns them, earliest first.
+    /// Removes and returns the expired fields, earliest first.
     pub fn take_due(&mut self, now: UnixMillis) -> Vec<Box<[u8]>> {
         self.take_some_due(now, usize::MAX)
     }
 
-    /// The same for at most so many.
+    /// Removes and returns up to `max` expired fields, earliest first.
     pub fn take_some_due(&mut self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
         let due = self.expiries().map(|expiries| expiries.due(now, max)).unwrap_or_default();
         for field in &due {
@@ -338,14 +338,14 @@ impl Hash {
         let (pack, table) = match plain.body.get() {
             Form::Packed(pack) => (Some(Pairs(pack.iter())), None),
             Form::Large(table) => (None, Some(table.iter())),
-            Form::Special(_) => unreachable!("the plain part is no expiring hash"),
+            Form::Special(_) => unreachable!("expiring hashes do not nest"),
         };
         let records = table.into_iter().flatten();
         pack.into_iter().flatten().chain(records.map(items_of))
     }
 
-    /// Visits some fields from the cursor on (0 to begin) and returns the next cursor, 0 when all
-    /// have been visited. Fields that are there during a whole scan are visited.
+    /// Runs one scan step from `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Every field present for the whole scan is visited.
     pub fn scan(&self, cursor: u64, visit: &mut dyn FnMut(Item<'_>, Item<'_>)) -> u64 {
         match self.body.get() {
             Form::Packed(pack) => {
@@ -358,7 +358,7 @@ impl Hash {
         }
     }
 
-    /// Some field with its value, chosen by the random number.
+    /// Returns a field and its value, selected by `random`.
     pub fn random(&self, random: u64) -> Option<(Item<'_>, Item<'_>)> {
         match self.body.get() {
             Form::Packed(pack) => {
@@ -401,7 +401,7 @@ fn items_of(found: FieldView<'_>) -> (Item<'_>, Item<'_>) {
     (Item::Bytes(found.field), Item::Bytes(found.value))
 }
 
-/// A packed sequence by twos.
+/// Iterates over a packed sequence in pairs.
 pub(crate) struct Pairs<'a>(pub(crate) PackIter<'a>);
 
 impl<'a> Iterator for Pairs<'a> {

@@ -1,4 +1,4 @@
-//! A hash as those see it who may not remove what is over.
+//! A read-only view of a hash that hides expired fields without removing them.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +8,17 @@ use super::hash::Hash;
 use super::item::Item;
 use crate::table::mix;
 
-/// A hash as a reader sees it. On a replica that is without the fields whose time has come: they are there until the
+/// A reader's view of a hash. On a replica it hides expired fields, which remain stored until the
 /// master removes them.
 #[derive(Debug, Clone, Copy)]
 pub struct HashView<'a> {
     hash: &'a Hash,
-    /// Fields that end before this are hidden. `None` if there are none.
+    /// Fields that expired before this time are hidden. `None` if there are none.
     hidden_before: Option<UnixMillis>,
 }
 
 impl<'a> HashView<'a> {
-    /// The hash without the fields that ended before this moment, if one is given.
+    /// Creates a view that hides fields that expired before `hidden_before`, if given.
     pub(crate) fn new(hash: &'a Hash, hidden_before: Option<UnixMillis>) -> HashView<'a> {
         HashView { hash, hidden_before: hidden_before.filter(|now| hash.has_due(*now)) }
     }
@@ -28,12 +28,12 @@ impl<'a> HashView<'a> {
         self.hidden_before.is_some_and(is_over)
     }
 
-    /// How many fields there are.
+    /// Number of visible fields.
     pub fn len(self) -> usize {
         self.hash.len() - self.hidden_before.map_or(0, |now| self.hash.due_len(now))
     }
 
-    /// Whether there are none.
+    /// Whether no field is visible.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
@@ -44,19 +44,19 @@ impl<'a> HashView<'a> {
         self.hash.get(field).filter(|_| !self.hides(field))
     }
 
-    /// Whether there is such a field.
+    /// Whether the field exists and is visible.
     pub fn contains(self, field: &[u8]) -> bool {
         self.hash.contains(field) && !self.hides(field)
     }
 
-    /// When the field ends, if it does.
+    /// The field's expiry time, if any.
     pub fn field_expiry(self, field: &[u8]) -> Option<UnixMillis> {
         self.hash.field_expiry(field).filter(|at| self.hidden_before.is_none_or(|now| now <= *at))
     }
 
     /// All fields with their values.
     pub fn iter(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
-        // Once for all: to look for each field where the ends are would take longer.
+        // Collecting the expired fields once is faster than an expiry lookup per field.
         let due = self.hidden_before.map(|now| self.hash.due(now)).unwrap_or_default();
         let hidden: BTreeSet<Box<[u8]>> = due.into_iter().collect();
         self.hash.iter().filter(move |(field, _)| {
@@ -64,7 +64,7 @@ impl<'a> HashView<'a> {
         })
     }
 
-    /// Visits some fields from the cursor on, as [`Hash::scan`] does.
+    /// Runs one scan step, like [`Hash::scan`].
     pub fn scan(self, cursor: u64, visit: &mut dyn FnMut(Item<'_>, Item<'_>)) -> u64 {
         self.hash.scan(cursor, &mut |field, value| {
             if self.hidden_before.is_none() || !field.with_bytes(|field| self.hides(field)) {
@@ -73,9 +73,9 @@ impl<'a> HashView<'a> {
         })
     }
 
-    /// Some field with its value, chosen by the random number.
+    /// Returns a field and its value, selected by `random`.
     pub fn random(self, random: u64) -> Option<(Item<'a>, Item<'a>)> {
-        /// Draws before all fields are looked through: only a hash of which most is over needs more.
+        /// Random samples to try before a full scan, which only a mostly expired hash needs.
         const DRAWS: u64 = 32;
         if self.hidden_before.is_none() {
             return self.hash.random(random);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::EncodingLimits;
 
-    /// A hash of so many fields, of which the first `ending` end, one a millisecond.
+    /// Builds a hash whose first `expiring` fields expire one millisecond apart.
     fn hash(fields: u32, ending: u32) -> Hash {
         let (mut hash, limits) = (Hash::new(), EncodingLimits::default());
         for field in 0..fields {

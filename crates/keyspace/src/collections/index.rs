@@ -1,4 +1,4 @@
-//! The table of a large collection, with account of what its records take.
+//! The hash table of a large collection, with memory accounting for its records.
 
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
@@ -13,9 +13,9 @@ use crate::table::{Iter, Table};
 /// Records by key.
 pub(crate) struct Index<R: Record> {
     table: Table<R>,
-    /// What the records have allocated.
+    /// Total allocation size of the records.
     record_bytes: usize,
-    /// Alive while somebody reads the records as they were: see [`Index::freeze`].
+    /// Alive while a frozen view exists: see [`Index::freeze`].
     grave: Mutex<Weak<Grave<R>>>,
 }
 
@@ -25,7 +25,7 @@ impl<R: Record> Index<R> {
         Index { table: Table::new(collection_seed()), record_bytes: 0, grave }
     }
 
-    /// The records as they are now, for somebody who reads them later, on any thread.
+    /// Returns a point-in-time view of the records that can be read later, on any thread.
     #[allow(unsafe_code)]
     pub(crate) fn freeze(&self) -> Records<R> {
         let mut known = self.grave.lock();
@@ -34,15 +34,15 @@ impl<R: Record> Index<R> {
             *known = Arc::downgrade(&grave);
             grave
         });
-        // SAFETY: whoever holds the index to change it asks for `readers` first, as does its drop, and
-        // from then on leaves records alone that are in use.
+        // SAFETY: every mutation, and `drop`, checks `readers` first and retires shared records
+        // instead of changing or freeing them.
         unsafe { Records::new(self.table.copy_groups(), grave) }
     }
 
-    /// Where records go that somebody reads, if somebody does.
+    /// Returns the list of retired records if a frozen view exists.
     #[inline]
     pub(crate) fn readers(&mut self) -> Option<Arc<Grave<R>>> {
-        // Hardly ever is there anybody: then it points nowhere.
+        // Fast path: there are almost never readers, so the weak pointer is unset.
         if self.grave.get_mut().ptr_eq(&Weak::new()) { None } else { self.living_readers() }
     }
 
@@ -50,7 +50,7 @@ impl<R: Record> Index<R> {
     fn living_readers(&mut self) -> Option<Arc<Grave<R>>> {
         let grave = self.grave.get_mut().upgrade();
         if grave.is_none() {
-            // What they read was read before it changes now.
+            // The readers' accesses must happen before the mutation that follows.
             fence(Ordering::Acquire);
             *self.grave.get_mut() = Weak::new();
         }
@@ -76,8 +76,8 @@ impl<R: Record> Index<R> {
         self.table.find(hash, key)
     }
 
-    /// Asks the processor to fetch the records with these keys. All homes first: by the time the last
-    /// has been asked for, the first is there to say where its record is.
+    /// Prefetches the records for `keys`. All home groups are prefetched first, so that the first
+    /// is cached by the time its record pointer is needed.
     pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
         const TOGETHER: usize = 16;
         for keys in keys.chunks(TOGETHER) {
@@ -90,7 +90,8 @@ impl<R: Record> Index<R> {
         }
     }
 
-    /// Makes another record of the same key out of the one there is; false if there is none.
+    /// Replaces the record for `key` with the result of `change`, which must keep the key. Returns
+    /// `false` if there is no such record.
     #[inline]
     pub(crate) fn update(&mut self, hash: u64, key: &[u8], change: impl FnOnce(R) -> R) -> bool {
         let readers = self.readers();
@@ -112,7 +113,7 @@ impl<R: Record> Index<R> {
         true
     }
 
-    /// Adds a record whose key is not there.
+    /// Inserts a record. Its key must not be present.
     #[inline]
     pub(crate) fn insert(&mut self, hash: u64, record: R) {
         self.record_bytes += record.size();

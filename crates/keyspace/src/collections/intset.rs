@@ -1,10 +1,10 @@
-//! A small set of integers: sorted numbers of 2, 4 or 8 bytes in one piece of memory.
+//! A small integer set: a sorted array of 2-, 4- or 8-byte integers in one allocation.
 //!
 //! ```text
 //! width (1) | numbers, little endian, ascending
 //! ```
 //!
-//! RDB files and `DUMP` have the byte form of Redis's intsets:
+//! RDB files and `DUMP` use Redis's intset format:
 //!
 //! ```text
 //! width (4, little endian) | count (4) | numbers, ascending
@@ -14,10 +14,10 @@ use super::blob::Blob;
 use super::pack::InvalidPack;
 
 const HEADER: usize = 1;
-/// The header of the form that RDB files have.
+/// Header size in the RDB format.
 const OUTER_HEADER: usize = 8;
 
-/// A sorted set of integers, all stored in the width that the widest needs.
+/// A sorted set of integers, all stored at the width of the widest.
 #[derive(Debug, Clone)]
 #[repr(transparent)]
 pub struct IntSet {
@@ -44,7 +44,7 @@ impl IntSet {
         IntSet { bytes: Blob::new() }
     }
 
-    /// The set that these bytes are, in the form that RDB files have.
+    /// Parses and validates an intset in RDB format.
     ///
     /// # Errors
     /// When the width or the length is wrong, or the numbers do not strictly ascend.
@@ -75,7 +75,7 @@ impl IntSet {
         self.bytes.get(HEADER..).unwrap_or_default()
     }
 
-    /// Appends the set in the form that RDB files have.
+    /// Appends the set to `out` in RDB format.
     pub fn write_intset(&self, out: &mut Vec<u8>) {
         let count = u32::try_from(self.len()).expect("an intset is below 4 GiB");
         out.reserve(OUTER_HEADER + self.numbers().len());
@@ -84,12 +84,12 @@ impl IntSet {
         out.extend_from_slice(self.numbers());
     }
 
-    /// How many numbers there are.
+    /// Number of integers.
     pub fn len(&self) -> usize {
         self.numbers().len() / self.width()
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.numbers().is_empty()
     }
@@ -109,7 +109,7 @@ impl IntSet {
         self.search(number).is_ok()
     }
 
-    /// Adds a number; false if it was there.
+    /// Inserts a number. Returns `false` if it was already present.
     pub fn insert(&mut self, number: i64) -> bool {
         if width_of(number) > self.width() {
             self.widen(width_of(number));
@@ -125,7 +125,7 @@ impl IntSet {
         true
     }
 
-    /// Removes a number; false if it was not there.
+    /// Removes a number. Returns whether it was present.
     pub fn remove(&mut self, number: i64) -> bool {
         let Ok(index) = self.search(number) else { return false };
         let width = self.width();
@@ -135,7 +135,7 @@ impl IntSet {
         true
     }
 
-    /// Bytes of its allocation.
+    /// Allocation size in bytes.
     pub(crate) fn allocated(&self) -> usize {
         self.bytes.allocated()
     }
@@ -154,7 +154,7 @@ impl IntSet {
         }
     }
 
-    /// Where the number is, or where it would be inserted.
+    /// Returns the number's index, or `Err` with its insertion point.
     fn search(&self, number: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -227,7 +227,7 @@ mod tests {
         fn it_is_a_sorted_set(edits in prop::collection::vec((any::<bool>(), any::<i64>(), 0u32..64), 0..80)) {
             let (mut set, mut model) = (IntSet::new(), BTreeSet::new());
             for (add, number, shift) in edits {
-                // Small numbers come often, so that removals find something.
+                // Bias towards small numbers so that removals often hit.
                 let number = number >> shift;
                 if add {
                     prop_assert_eq!(set.insert(number), model.insert(number));

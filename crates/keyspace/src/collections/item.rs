@@ -2,19 +2,19 @@
 
 use crate::value::parse_int;
 
-/// An element as a collection yields it. Packed forms keep integers as numbers, so nothing is
-/// formatted unless somebody asks for the text.
+/// A borrowed collection element. Packed encodings store integers in binary form, so they are
+/// formatted only on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Item<'a> {
     /// The bytes of the element.
     Bytes(&'a [u8]),
-    /// The element is the decimal text of this number.
+    /// An integer, representing its decimal string.
     Int(i64),
 }
 
 impl<'a> Item<'a> {
-    /// The element with this text: an [`Item::Int`] exactly when the text is what printing some
-    /// `i64` gives.
+    /// Returns [`Item::Int`] if `text` is the canonical decimal form of an `i64`, otherwise the
+    /// bytes.
     #[inline]
     pub fn of(text: &'a [u8]) -> Item<'a> {
         match parse_int(text) {
@@ -37,8 +37,8 @@ impl<'a> Item<'a> {
         self.with_bytes(<[u8]>::to_vec)
     }
 
-    /// How many bytes the element's text has.
-    #[expect(clippy::len_without_is_empty, reason = "an empty element is an element like others")]
+    /// Length of the string form in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "empty elements are not special")]
     pub fn len(self) -> usize {
         match self {
             Item::Bytes(bytes) => bytes.len(),
@@ -46,7 +46,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The number that the element's text is, by the rule of [`Item::of`].
+    /// The element's integer value, parsed as in [`Item::of`].
     pub fn as_int(self) -> Option<i64> {
         match self {
             Item::Int(number) => Some(number),
@@ -55,7 +55,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// A text to look for among items, with its number computed once.
+/// A search string with its integer value precomputed.
 #[derive(Clone, Copy)]
 pub(crate) struct Needle<'a> {
     text: &'a [u8],

@@ -1,8 +1,9 @@
-//! Lists: a deque of packed pieces.
+//! Lists: a deque of packed chunks.
 //!
-//! A list of few bytes is one packed sequence and a larger one is one piece (`listpack`); beyond
-//! `list-max-listpack-size` it is several (`quicklist`). Pieces keep their free room at the end that grows, so pushing at the head moves
-//! no memory. Finding an index walks the counts of the pieces from the nearer end.
+//! A tiny list is a pack and a larger one a single chunk (both `listpack`); beyond
+//! `list-max-listpack-size` it has several chunks (`quicklist`). Chunks keep their spare capacity
+//! at the growing end, so pushing at the head moves no memory. Index lookups sum chunk counts from
+//! the nearer end.
 
 use std::collections::VecDeque;
 
@@ -13,24 +14,24 @@ use super::one_of::{Form, OneOf};
 use super::pack::{InvalidPack, Pack};
 use crate::value::{Encoding, EncodingLimits};
 
-/// A sequence of elements, cheap at both ends.
+/// A sequence of elements with cheap push and pop at both ends.
 pub struct List {
     body: Body,
 }
 
-/// Special are those of one piece.
+/// `Special` is the single-chunk encoding.
 type Body = OneOf<Pack, Box<Pieces>, Box<Chunk>>;
 
-/// A list is a packed sequence up to so many bytes: so few that walking through them costs nothing.
+/// Maximum size of a list stored as a pack, small enough that a linear scan is cheap.
 const SMALL_BYTES: usize = 256;
 
-/// What a large list is.
+/// The large list encoding.
 #[derive(Clone, Default)]
 struct Pieces {
     len: usize,
-    /// What the buffers of all pieces have reserved.
+    /// Total capacity of all chunk buffers.
     reserved: usize,
-    /// None is empty.
+    /// Never contains an empty chunk.
     chunks: VecDeque<Chunk>,
 }
 
@@ -72,7 +73,7 @@ impl List {
         List { body: Body::packed(Pack::new()) }
     }
 
-    /// How many elements there are.
+    /// Number of elements.
     #[inline]
     pub fn len(&self) -> usize {
         match self.body.get() {
@@ -82,7 +83,7 @@ impl List {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -95,7 +96,7 @@ impl List {
         }
     }
 
-    /// How many bytes the list has reserved outside its own struct.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
             Form::Packed(pack) => pack.allocated(),
@@ -108,8 +109,8 @@ impl List {
         }
     }
 
-    /// Says that elements of `count` and `bytes` in all are about to be pushed, so that a list
-    /// which they make too large changes its form before, as Redis does it.
+    /// Prepares for pushing `count` elements totalling `bytes`. Like Redis, converts the encoding
+    /// up front if they would exceed its limit.
     pub fn prepare(&mut self, count: usize, bytes: usize, limits: &EncodingLimits) {
         let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
         if let Form::Packed(pack) = self.body.get()
@@ -162,7 +163,7 @@ impl List {
         self.push(End::Back, text, limits);
     }
 
-    /// Shows the element at one end to `visit`, then removes it.
+    /// Passes the element at one end to `visit`, then removes it.
     #[inline]
     pub fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         match self.body.get_mut() {
@@ -201,7 +202,7 @@ impl List {
         }
     }
 
-    /// Puts another element in the place of the one with this index; false if there is none.
+    /// Replaces the element at `index`. Returns `false` if it is out of range.
     pub fn set(&mut self, index: usize, text: &[u8], limits: &EncodingLimits) -> bool {
         if index >= self.len() {
             return false;
@@ -255,7 +256,7 @@ impl List {
         }
     }
 
-    /// Leaves the form of few bytes if the element would make them too many.
+    /// Converts a pack to a chunk if `item` does not fit in it.
     fn make_room_for(&mut self, item: Item<'_>) {
         if let Form::Packed(pack) = self.body.get()
             && !has_room(pack, item)
@@ -306,7 +307,7 @@ impl List {
         self.drop_many(End::Front, start);
     }
 
-    /// The elements from this index on.
+    /// Iterates forwards from `index`.
     pub fn iter_from(&self, index: usize) -> ListIter<'_> {
         let Some((at, inner)) = self.locate(index) else {
             return ListIter { list: self, at: usize::MAX - 1, current: ChunkIter::NONE };
@@ -321,7 +322,7 @@ impl List {
         ListIter { list: self, at, current }
     }
 
-    /// The elements from this index on towards the front.
+    /// Iterates backwards from `index`.
     pub fn iter_back_from(&self, index: usize) -> ListIterBack<'_> {
         let Some((at, inner)) = self.locate(index) else {
             return ListIterBack { list: self, at: 0, current: ChunkIter::NONE };
@@ -342,7 +343,7 @@ impl List {
         self.iter_from(0)
     }
 
-    /// The pieces, for RDB files.
+    /// The quicklist nodes, for RDB serialization.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = ListNode<'_>> {
         (0..self.chunk_count()).map(|at| {
             ListNode(match self.body.get() {
@@ -353,7 +354,7 @@ impl List {
         })
     }
 
-    /// Appends a piece, a listpack as RDB files have it.
+    /// Appends a listpack from an RDB file as a chunk.
     ///
     /// # Errors
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
@@ -363,7 +364,7 @@ impl List {
         limits: &EncodingLimits,
     ) -> Result<(), InvalidPack> {
         let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
-        // Without its back length an element takes half of its bytes, or more.
+        // Dropping the back length at most halves an element's size.
         if self.is_empty() && listpack.len() <= 2 * SMALL_BYTES + FRAME {
             let pack = Pack::from_untrusted(listpack)?;
             if pack.used() <= SMALL_BYTES && pack.len() <= limit.count {
@@ -386,7 +387,7 @@ impl List {
         Ok(())
     }
 
-    /// After removals: a list that has become small takes a smaller form again.
+    /// Converts back to a smaller encoding if removals have made that possible.
     pub fn shrink(&mut self, limits: &EncodingLimits) {
         let limit = ChunkLimit::of_setting(limits.list_max_listpack_size).half();
         if let Form::Large(Pieces { chunks, .. }) = self.body.get_mut()
@@ -398,7 +399,8 @@ impl List {
             self.body = Body::special(Box::new(chunk));
         }
         if let Form::Special(chunk) = self.body.get_mut() {
-            // Half of where it came from, so that one element does not change it back and forth.
+            // Hysteresis: use half the limit, so that one element cannot flip the encoding back and
+            // forth.
             if chunk.packed_len() <= SMALL_BYTES / 2 {
                 let mut pack = Pack::new();
                 pack.append(chunk.iter());
@@ -409,14 +411,14 @@ impl List {
         }
     }
 
-    /// Makes a list of few bytes one of one piece.
+    /// Converts a pack to a single chunk.
     fn make_chunk(&mut self) {
         if let Form::Packed(pack) = self.body.get() {
             self.body = Body::special(Box::new(Chunk::of_pack(pack)));
         }
     }
 
-    /// The pieces of the list, which is made large unless it is.
+    /// Converts to the large encoding if necessary and returns it.
     fn make_large(&mut self) -> &mut Pieces {
         self.make_chunk();
         if let Form::Special(chunk) = self.body.get_mut() {
@@ -430,11 +432,11 @@ impl List {
         }
         match self.body.get_mut() {
             Form::Large(pieces) => pieces,
-            _ => unreachable!("it was made large just now"),
+            _ => unreachable!("converted above"),
         }
     }
 
-    /// How many pieces it has in memory.
+    /// Number of chunks in memory.
     pub(crate) fn chunk_count(&self) -> usize {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => 1,
@@ -442,7 +444,7 @@ impl List {
         }
     }
 
-    /// A piece of a list that has several.
+    /// Returns chunk `at` of a large list.
     fn another_chunk(&self, at: usize) -> Option<&Chunk> {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => None,
@@ -462,7 +464,7 @@ impl List {
         }
     }
 
-    /// The piece that has this index, and the index within it.
+    /// Returns the chunk containing `index` and the index within that chunk.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => (index < self.len()).then_some((0, index)),
@@ -471,12 +473,12 @@ impl List {
     }
 }
 
-/// Whether a list of few bytes may take the element and be one.
+/// Whether the pack stays within `SMALL_BYTES` after adding `item`.
 fn has_room(pack: &Pack, item: Item<'_>) -> bool {
     pack.used() + codec::body_len(item) <= SMALL_BYTES
 }
 
-/// Removes up to `budget` of the elements that are the needle, except the first `spared` of them.
+/// Removes up to `budget` elements matching `needle`, after skipping the first `skip` matches.
 fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, spared: usize, budget: usize) -> usize {
     let (mut at, mut seen, mut removed) = (pack.start(), 0, 0);
     while at < pack.end() && removed < budget {
@@ -534,10 +536,10 @@ impl Pieces {
     fn edge_mut(&mut self, end: End) -> &mut Chunk {
         let chunks = &mut self.chunks;
         let edge = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
-        edge.expect("a list with elements has pieces")
+        edge.expect("a non-empty list has chunks")
     }
 
-    /// Inserts before element `inner` of the piece `at`.
+    /// Inserts before element `inner` of chunk `at`.
     fn insert(&mut self, at: usize, inner: usize, item: Item<'_>, limit: ChunkLimit) {
         self.len += 1;
         if self.chunks[at].fits(item, limit) {
@@ -549,7 +551,7 @@ impl Pieces {
         }
     }
 
-    /// Inserts before element `inner` of the full piece `at`, which is split there.
+    /// Splits the full chunk `at` before element `inner` and inserts there.
     fn split_and_insert(&mut self, at: usize, inner: usize, item: Item<'_>, limit: ChunkLimit) {
         let mut place = at;
         if inner > 0 {
@@ -568,7 +570,7 @@ impl Pieces {
         }
     }
 
-    /// Changes a piece and keeps account of its memory.
+    /// Modifies a chunk and updates the memory accounting.
     fn on_chunk(&mut self, at: usize, change: impl FnOnce(&mut Chunk)) {
         let chunk = &mut self.chunks[at];
         let before = chunk.capacity();
@@ -596,7 +598,7 @@ impl Pieces {
         }
     }
 
-    /// Drops empty pieces and joins neighbours that fill less than half of one together.
+    /// Drops empty chunks and merges neighbours that together fill at most half a chunk.
     fn compact(&mut self, limit: ChunkLimit) {
         let mut joined: VecDeque<Chunk> = VecDeque::with_capacity(self.chunks.len());
         for chunk in self.chunks.drain(..).filter(|chunk| chunk.count() > 0) {
@@ -614,7 +616,7 @@ impl Pieces {
         self.chunks = joined;
     }
 
-    /// The piece that has this index, and the index within it.
+    /// Returns the chunk containing `index` and the index within that chunk.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -636,11 +638,11 @@ impl Pieces {
                 }
             }
         }
-        unreachable!("the counts of the pieces add up to the length of the list")
+        unreachable!("chunk counts sum to the list length")
     }
 }
 
-/// One piece of a list.
+/// One quicklist node.
 #[derive(Debug, Clone, Copy)]
 pub struct ListNode<'a>(Node<'a>);
 
@@ -651,7 +653,7 @@ enum Node<'a> {
 }
 
 impl ListNode<'_> {
-    /// How many elements the piece has.
+    /// Number of elements in the node.
     pub fn count(&self) -> usize {
         match self.0 {
             Node::Pack(pack) => pack.len(),
@@ -659,7 +661,7 @@ impl ListNode<'_> {
         }
     }
 
-    /// How many bytes [`ListNode::write_listpack`] appends.
+    /// Number of bytes that [`ListNode::write_listpack`] appends.
     pub fn listpack_len(&self) -> usize {
         match self.0 {
             Node::Pack(pack) => pack.listpack_len(),
@@ -667,12 +669,12 @@ impl ListNode<'_> {
         }
     }
 
-    /// Appends the piece as a listpack.
+    /// Appends the node to `out` as a listpack.
     pub fn write_listpack(&self, out: &mut Vec<u8>) {
         match self.0 {
             Node::Pack(pack) => pack.write_listpack(out),
             Node::Chunk(chunk) => {
-                let total = u32::try_from(self.listpack_len()).expect("a piece is below 4 GiB");
+                let total = u32::try_from(self.listpack_len()).expect("a chunk is below 4 GiB");
                 let count = u16::try_from(self.count()).unwrap_or(u16::MAX);
                 out.extend_from_slice(&total.to_le_bytes());
                 out.extend_from_slice(&count.to_le_bytes());
@@ -683,7 +685,7 @@ impl ListNode<'_> {
     }
 }
 
-/// The elements of a list from some index on.
+/// Forward iterator over a list.
 #[derive(Clone)]
 pub struct ListIter<'a> {
     list: &'a List,
@@ -706,7 +708,7 @@ impl<'a> Iterator for ListIter<'a> {
     }
 }
 
-/// The elements of a list from some index on towards the front.
+/// Reverse iterator over a list.
 #[derive(Clone)]
 pub struct ListIterBack<'a> {
     list: &'a List,
@@ -785,7 +787,7 @@ mod tests {
 
     #[test]
     fn one_element_of_another_length_is_one_among_others() {
-        // All that can happen to a piece of equal texts when one comes that is not.
+        // Every operation that adds a different-length element to a fixed-width chunk.
         type Change = fn(&mut List, &[u8], &EncodingLimits);
         let changes: [Change; 4] = [
             |list, text, limits| list.push_back(text, limits),
@@ -926,7 +928,7 @@ mod tests {
                 assert_eq!(list.remove(count, text.as_bytes(), limits), want);
             }
             Edit::Trim(start, stop) => {
-                // Trims keep most, or nothing would ever grow.
+                // Trims keep most elements, or the list would never grow.
                 let start = start.index(model.len() / 8 + 1);
                 let stop = model.len() - stop.index(model.len() / 8 + 1);
                 list.trim(start, stop);

@@ -1,11 +1,11 @@
-//! What a key can hold besides a string: lists, hashes, sets, sorted sets, streams, vector sets.
+//! Collection types: lists, hashes, sets, sorted sets, streams, arrays and vector sets.
 //!
-//! Each has a small form in one piece of memory and a large one that stays fast at any size; the
-//! change from one to the other follows Redis's settings and goes by Redis's names
-//! ([`Encoding`](crate::Encoding)). None of them knows its key, its expiry or the time.
+//! Most have a compact single-allocation encoding and a large one that scales to any size.
+//! Conversion thresholds and encoding names follow Redis ([`Encoding`](crate::Encoding)). A
+//! collection does not know its key, its TTL or the current time.
 //!
-//! **Invariant:** a packed form that exists is well formed; what comes from outside is checked by
-//! the `from_untrusted` constructors first.
+//! **Invariant:** packed encodings are always well formed; the `from_untrusted` constructors
+//! validate external input.
 
 mod array;
 mod blob;
@@ -47,7 +47,7 @@ pub use vector::{
 };
 pub use zset::{LexBound, ScoreBound, SortedIter, SortedIterBack, SortedSet};
 
-/// Whether some text stands twice among the items.
+/// Whether the items contain a duplicate.
 fn repeats<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
     let mut texts: Vec<Vec<u8>> = items.map(Item::to_vec).collect();
     texts.sort_unstable();

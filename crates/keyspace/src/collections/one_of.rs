@@ -1,70 +1,70 @@
-//! One of up to three forms of a collection behind one word.
+//! A tagged pointer to one of up to three encodings of a collection.
 //!
-//! What an entry holds by value is paid by every small collection, so it is one pointer; which form
-//! it points to is said by its low bits, which alignment leaves free.
+//! Every small collection pays for the bytes stored inline in its entry, so only one pointer is
+//! stored. Its low bits, which alignment leaves free, identify the encoding.
 //!
-//! **Invariant:** the mark in a word tells what the word was made of.
+//! **Invariant:** the tag identifies the type that the word was created from.
 #![allow(unsafe_code)]
 
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
-/// How many marks there are; what a word points to is aligned to this.
+/// Required pointer alignment, and therefore the number of available tags.
 pub(crate) const MARKS: usize = 8;
 
 const PACKED: usize = 0;
 const LARGE: usize = 1;
 const SPECIAL: usize = 2;
 
-/// The three forms, owned or lent.
+/// One of the three encodings, owned or borrowed.
 pub(crate) enum Form<P, L, S> {
-    /// The small one.
+    /// The compact encoding.
     Packed(P),
-    /// The one that stays fast at any size.
+    /// The encoding that scales to any size.
     Large(L),
-    /// One for the few.
+    /// A type-specific third encoding.
     Special(S),
 }
 
-/// Something that is owned through one word.
+/// An owned value that can be stored in a tagged pointer.
 ///
 /// # Safety
-/// A word from `into_word` is aligned to [`MARKS`]. The other functions take back what `into_word`
-/// gave; `lend` and `lend_mut` do so with a mark in it, and keep the mark.
+/// `into_word` must return a pointer aligned to [`TAG_ALIGN`]. The other functions must accept that
+/// pointer. `lend` and `lend_mut` must accept it with a tag and preserve the tag.
 pub(crate) unsafe trait Part: Sized {
-    /// What is lent.
+    /// The shared borrow type.
     type Ref<'a>
     where
         Self: 'a;
-    /// What is lent to be changed.
+    /// The mutable borrow type.
     type Mut<'a>
     where
         Self: 'a;
 
-    /// The word that owns it from now on.
+    /// Transfers ownership to a raw pointer.
     fn into_word(self) -> NonNull<u8>;
 
     /// # Safety
-    /// The word came from [`Part::into_word`], is without a mark and not used again.
+    /// `word` must come from [`Taggable::into_word`], be untagged and not be used again.
     unsafe fn from_word(word: NonNull<u8>) -> Self;
 
     /// # Safety
-    /// The word came from [`Part::into_word`]; it may be marked.
+    /// `word` must come from [`Taggable::into_word`]; it may be tagged.
     unsafe fn lend(word: &NonNull<u8>) -> Self::Ref<'_>;
 
     /// # Safety
-    /// The word came from [`Part::into_word`]; it may be marked.
+    /// `word` must come from [`Taggable::into_word`]; it may be tagged.
     unsafe fn lend_mut(word: &mut NonNull<u8>) -> Self::Mut<'_>;
 }
 
 #[inline]
 fn unmarked(word: NonNull<u8>) -> NonNull<u8> {
     let at = word.as_ptr().map_addr(|address| address & !(MARKS - 1));
-    // SAFETY: what a word points to is beyond the first bytes of the address space.
+    // SAFETY: the address is at least `TAG_ALIGN`, so it is non-null without the tag.
     unsafe { NonNull::new_unchecked(at) }
 }
 
-// SAFETY: a box's address is aligned as its content, which is checked; marks are taken off.
+// SAFETY: a box has the alignment of `T`, which is asserted. Tags are cleared before dereferencing.
 unsafe impl<T> Part for Box<T> {
     type Ref<'a>
         = &'a T
@@ -93,15 +93,15 @@ unsafe impl<T> Part for Box<T> {
 
     #[inline]
     unsafe fn lend_mut(word: &mut NonNull<u8>) -> &mut T {
-        // SAFETY: as above; the mutable reference makes this the only use.
+        // SAFETY: as above; the mutable reference guarantees exclusive access.
         unsafe { unmarked(*word).cast().as_mut() }
     }
 }
 
-/// A form that a collection does not have.
+/// Placeholder for an unused encoding.
 pub(crate) enum Never {}
 
-// SAFETY: there is none.
+// SAFETY: the type is uninhabited.
 unsafe impl Part for Never {
     type Ref<'a> = Never;
     type Mut<'a> = Never;
@@ -111,19 +111,19 @@ unsafe impl Part for Never {
     }
 
     unsafe fn from_word(_: NonNull<u8>) -> Self {
-        unreachable!("no word was made of nothing")
+        unreachable!("Never is uninhabited")
     }
 
     unsafe fn lend(_: &NonNull<u8>) -> Never {
-        unreachable!("no word was made of nothing")
+        unreachable!("Never is uninhabited")
     }
 
     unsafe fn lend_mut(_: &mut NonNull<u8>) -> Never {
-        unreachable!("no word was made of nothing")
+        unreachable!("Never is uninhabited")
     }
 }
 
-/// One of three, in one word.
+/// A tagged pointer that owns a `P`, an `L` or an `S`.
 #[repr(transparent)]
 pub(crate) struct OneOf<P: Part, L: Part, S: Part> {
     word: NonNull<u8>,
@@ -132,13 +132,13 @@ pub(crate) struct OneOf<P: Part, L: Part, S: Part> {
 
 // SAFETY: it owns one of the three and nothing else.
 unsafe impl<P: Part + Send, L: Part + Send, S: Part + Send> Send for OneOf<P, L, S> {}
-// SAFETY: through a shared reference it lends one of the three and nothing else.
+// SAFETY: a shared reference only gives shared access to one of the three.
 unsafe impl<P: Part + Sync, L: Part + Sync, S: Part + Sync> Sync for OneOf<P, L, S> {}
 
-/// What is lent of one of three.
+/// A shared borrow of the active variant.
 pub(crate) type Lent<'a, P, L, S> =
     Form<<P as Part>::Ref<'a>, <L as Part>::Ref<'a>, <S as Part>::Ref<'a>>;
-/// What is lent to be changed.
+/// A mutable borrow of the active variant.
 pub(crate) type LentMut<'a, P, L, S> =
     Form<<P as Part>::Mut<'a>, <L as Part>::Mut<'a>, <S as Part>::Mut<'a>>;
 
@@ -156,7 +156,7 @@ impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
     }
 
     fn marked(word: NonNull<u8>, mark: usize) -> Self {
-        assert!(word.addr().get().is_multiple_of(MARKS), "a part is aligned");
+        assert!(word.addr().get().is_multiple_of(MARKS), "pointer must have clear tag bits");
         OneOf { word: word.map_addr(|address| address | mark), owns: PhantomData }
     }
 
@@ -165,10 +165,10 @@ impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
         self.word.addr().get() % MARKS
     }
 
-    /// Lends it.
+    /// Borrows the active variant.
     #[inline]
     pub(crate) fn get(&self) -> Lent<'_, P, L, S> {
-        // SAFETY: the mark tells what the word was made of.
+        // SAFETY: the tag identifies the word's type.
         unsafe {
             match self.mark() {
                 PACKED => Form::Packed(P::lend(&self.word)),
@@ -178,10 +178,10 @@ impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
         }
     }
 
-    /// Lends it to be changed.
+    /// Mutably borrows the active variant.
     #[inline]
     pub(crate) fn get_mut(&mut self) -> LentMut<'_, P, L, S> {
-        // SAFETY: the mark tells what the word was made of.
+        // SAFETY: the tag identifies the word's type.
         unsafe {
             match self.mark() {
                 PACKED => Form::Packed(P::lend_mut(&mut self.word)),
@@ -196,7 +196,7 @@ impl<P: Part, L: Part, S: Part> Drop for OneOf<P, L, S> {
     #[inline]
     fn drop(&mut self) {
         let word = unmarked(self.word);
-        // SAFETY: the mark tells what the word was made of; it is not used again.
+        // SAFETY: the tag identifies the word's type, and the word is not used again.
         unsafe {
             match self.mark() {
                 PACKED => drop(P::from_word(word)),

@@ -1,12 +1,12 @@
-//! A short sequence of elements in one piece of memory.
+//! A short sequence of elements in a single allocation.
 //!
 //! ```text
 //! count (2) | elements …
 //! ```
 //!
-//! Elements are those of Redis's listpacks without their back lengths, which nothing here needs:
-//! what is read backwards is found forwards first. A count of 65535 means "count them". RDB files
-//! and `DUMP` have listpacks ([`Pack::write_listpack`], [`Pack::from_untrusted`]):
+//! Elements use Redis's listpack encoding without back lengths; reverse reads scan forwards first.
+//! A count of 65535 means "unknown, scan to count". RDB files and `DUMP` use full listpacks
+//! ([`Pack::write_listpack`], [`Pack::from_untrusted`]):
 //!
 //! ```text
 //! total bytes (4, little endian) | count (2) | elements with back lengths … | FF
@@ -19,18 +19,18 @@ use super::item::{Item, Needle};
 const HEADER: usize = 2;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// What a listpack has before its elements: the total and the count.
+/// Listpack header size: total bytes and element count.
 const LISTPACK_HEADER: usize = 6;
 
-/// A packed form stays below this, whatever the settings allow.
+/// Hard size limit of a pack, regardless of settings.
 pub(crate) const PACK_BYTES_MAX: usize = 1 << 30;
 
-/// Bytes that are not a packed sequence.
+/// Error for a malformed packed sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a valid packed collection")]
 pub struct InvalidPack;
 
-/// The elements of a listpack, which are still to be checked, and the count that it tells.
+/// Returns a listpack's element bytes, not yet validated, and its declared count.
 pub(crate) fn open_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPack> {
     let (header, rest) = listpack.split_at_checked(LISTPACK_HEADER).ok_or(InvalidPack)?;
     let (&END, elements) = rest.split_last().ok_or(InvalidPack)? else {
@@ -44,13 +44,13 @@ pub(crate) fn open_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPack
     Ok((elements, u16::from_le_bytes([e, f])))
 }
 
-/// Whether a listpack that has so many elements may tell this count.
+/// Checks a listpack's declared count against the actual count.
 pub(crate) fn check_count(told: u16, count: usize) -> Result<(), InvalidPack> {
     let is_right = told == COUNT_UNKNOWN || usize::from(told) == count;
     if is_right { Ok(()) } else { Err(InvalidPack) }
 }
 
-/// A packed sequence of elements. Places in it are byte offsets, valid until the next change.
+/// A packed sequence of elements. Positions are byte offsets, valid until the next modification.
 #[derive(Clone)]
 #[repr(transparent)]
 pub struct Pack {
@@ -59,7 +59,7 @@ pub struct Pack {
 
 impl PartialEq for Pack {
     fn eq(&self, other: &Self) -> bool {
-        // One without elements may or may not have a count.
+        // An empty pack may or may not have a header.
         self.bytes.get(HEADER..).unwrap_or_default()
             == other.bytes.get(HEADER..).unwrap_or_default()
     }
@@ -85,7 +85,7 @@ impl Pack {
         Pack { bytes: Blob::new() }
     }
 
-    /// The sequence that this listpack is.
+    /// Validates a listpack and converts it to a pack.
     ///
     /// # Errors
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
@@ -112,7 +112,7 @@ impl Pack {
         Ok(Pack { bytes })
     }
 
-    /// How many bytes [`Pack::write_listpack`] appends.
+    /// Number of bytes that [`Pack::write_listpack`] appends.
     pub fn listpack_len(&self) -> usize {
         let mut len = LISTPACK_HEADER + 1;
         let mut at = self.start();
@@ -145,7 +145,7 @@ impl Pack {
         out[begin + 4..begin + 6].copy_from_slice(&self.header_count().to_le_bytes());
     }
 
-    /// What is stored: places are indexes of this.
+    /// The raw bytes that offsets refer to.
     pub(crate) fn stored(&self) -> &[u8] {
         &self.bytes
     }
@@ -155,7 +155,7 @@ impl Pack {
         self.bytes.len()
     }
 
-    /// How many elements there are.
+    /// Number of elements.
     pub fn len(&self) -> usize {
         match self.header_count() {
             COUNT_UNKNOWN => self.iter().count(),
@@ -163,7 +163,7 @@ impl Pack {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the pack is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes.len() <= HEADER
     }
@@ -173,39 +173,39 @@ impl Pack {
         self.iter_at(HEADER)
     }
 
-    /// The elements from the place `at` on.
+    /// Iterates over the elements starting at offset `at`.
     pub(crate) fn iter_at(&self, at: usize) -> PackIter<'_> {
         PackIter { bytes: &self.bytes, at }
     }
 
-    /// Bytes of its allocation.
+    /// Allocation size in bytes.
     pub(crate) fn allocated(&self) -> usize {
         self.bytes.allocated()
     }
 
-    /// Where the first element begins, or [`Pack::end`] if there is none.
+    /// Offset of the first element, or [`Pack::end`] if empty.
     pub(crate) const fn start(&self) -> usize {
         HEADER
     }
 
-    /// Where an element pushed at the back would begin.
+    /// Offset one past the last element.
     pub(crate) fn end(&self) -> usize {
         self.bytes.len().max(HEADER)
     }
 
-    /// The element at a place, and the place after it.
+    /// Returns the element at offset `at` and the offset of the next one.
     #[inline]
     pub(crate) fn read(&self, at: usize) -> (Item<'_>, usize) {
         codec::read_bare(&self.bytes, at)
     }
 
-    /// The place after the element at `at`.
+    /// Offset of the element after the one at `at`.
     #[inline]
     pub(crate) fn skip(&self, at: usize) -> usize {
         codec::skip_bare(&self.bytes, at)
     }
 
-    /// The place of the element with this index.
+    /// Offset of the element at `index`.
     pub(crate) fn seek(&self, index: usize) -> Option<usize> {
         let bytes = self.stored();
         let seek = || (0..index).fold(HEADER, |at, _| codec::skip_bare(bytes, at));
@@ -217,8 +217,8 @@ impl Pack {
         self.seek(index).map(|at| self.read(at).0)
     }
 
-    /// The place of the first element that is `text`, looking at each `stride`-th element from the
-    /// first on.
+    /// Offset of the first element equal to `text`, comparing every `stride`-th element from the
+    /// first.
     #[inline]
     pub(crate) fn find(&self, text: &[u8], stride: usize) -> Option<usize> {
         let (needle, bytes) = (Needle::new(text), self.stored());
@@ -241,9 +241,9 @@ impl Pack {
         self.splice(self.end(), 0, 0, &[item]);
     }
 
-    /// Appends elements, all at once. Returns how many bytes they would be in a listpack.
+    /// Appends elements in one batch. Returns their size in listpack encoding.
     pub(crate) fn append<'a>(&mut self, items: impl Iterator<Item = Item<'a>> + Clone) -> usize {
-        /// Few elements go through here first, so that each is looked at only once.
+        /// Small batches are encoded into a scratch buffer of this size, to avoid a second pass.
         const SCRATCH: usize = 128;
         let mut scratch = [0; SCRATCH];
         let (mut added, mut count, mut listed) = (0, 0, 0);
@@ -271,24 +271,24 @@ impl Pack {
         listed
     }
 
-    /// Inserts elements before the place `at`.
+    /// Inserts elements at offset `at`.
     pub(crate) fn insert(&mut self, at: usize, items: &[Item<'_>]) {
         self.splice(at, 0, 0, items);
     }
 
-    /// Puts `item` instead of the element at `at`.
+    /// Replaces the element at offset `at`.
     pub(crate) fn replace(&mut self, at: usize, item: Item<'_>) {
         let old = self.skip(at) - at;
         self.splice(at, old, 1, &[item]);
     }
 
-    /// Removes `count` elements from the one at `at` on.
+    /// Removes `count` elements starting at offset `at`.
     pub(crate) fn remove(&mut self, at: usize, count: usize) {
         let end = (0..count).fold(at, |at, _| self.skip(at));
         self.splice(at, end - at, count, &[]);
     }
 
-    /// Puts `items` instead of the `removed` elements that take `old` bytes at `at`.
+    /// Replaces the `removed` elements that occupy `old` bytes at `at` with `items`.
     fn splice(&mut self, at: usize, old: usize, removed: usize, items: &[Item<'_>]) {
         let new: usize = items.iter().map(|item| codec::body_len(*item)).sum();
         let (end, count) = (self.end(), self.header_count());
@@ -308,7 +308,7 @@ impl Pack {
         self.set_count(count, removed, items.len());
     }
 
-    /// Notes that of `count` elements some have gone and some have come.
+    /// Updates the header from the old `count` after removing and adding elements.
     fn set_count(&mut self, count: u16, removed: usize, added: usize) {
         if removed == added {
             return;

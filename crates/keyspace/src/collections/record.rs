@@ -1,5 +1,5 @@
-//! What the tables inside collections hold: one allocation per member or field, behind a pointer
-//! of one word.
+//! Records in the hash tables of collections: one allocation per member or field, behind a thin
+//! pointer.
 //!
 //! ```text
 //! MemberRecord   length | member
@@ -20,7 +20,7 @@ use crate::table::Thin;
 
 const LONG: u8 = 254;
 
-/// How many bytes a length takes.
+/// Encoded size of a length.
 const fn len_width(len: usize) -> usize {
     if len < LONG as usize { 1 } else { 5 }
 }
@@ -30,7 +30,7 @@ const fn len_width(len: usize) -> usize {
 /// # Safety
 /// `at` must be valid for writes of [`len_width`] bytes.
 unsafe fn write_len(at: *mut u8, len: usize) -> usize {
-    // SAFETY: the caller made room for `len_width(len)` bytes.
+    // SAFETY: the caller guarantees `len_width(len)` writable bytes.
     unsafe {
         if len < LONG as usize {
             at.write(len as u8);
@@ -43,13 +43,13 @@ unsafe fn write_len(at: *mut u8, len: usize) -> usize {
     }
 }
 
-/// Reads a length and how many bytes it takes.
+/// Returns a length and its encoded size.
 ///
 /// # Safety
-/// `at` must be where [`write_len`] wrote one.
+/// `at` must point to a length written by [`write_len`].
 #[inline]
 unsafe fn read_len(at: *const u8) -> (usize, usize) {
-    // SAFETY: a length stands there, and its first byte tells how far it reaches.
+    // SAFETY: `at` points to an encoded length, whose first byte determines its size.
     unsafe {
         let first = at.read();
         if first < LONG {
@@ -60,7 +60,7 @@ unsafe fn read_len(at: *const u8) -> (usize, usize) {
 }
 
 fn allocate(size: usize) -> NonNull<u8> {
-    let layout = Layout::from_size_align(size, 1).expect("a record is smaller than the memory");
+    let layout = Layout::from_size_align(size, 1).expect("record size fits in isize");
     // SAFETY: every record has at least its length byte, so the size is not zero.
     let at = unsafe { alloc(layout) };
     NonNull::new(at).unwrap_or_else(|| handle_alloc_error(layout))
@@ -73,12 +73,12 @@ unsafe fn free(at: NonNull<u8>, size: usize) {
     unsafe { dealloc(at.as_ptr(), Layout::from_size_align_unchecked(size, 1)) }
 }
 
-/// A record that a table of a collection holds.
+/// A record in a collection's hash table.
 pub(crate) trait Record: Thin {
-    /// How many bytes the allocator took for the record.
+    /// Allocation size, rounded up to the size class.
     fn size(&self) -> usize;
 
-    /// Another record that holds the same.
+    /// Returns a deep copy.
     fn duplicate(&self) -> Self;
 }
 
@@ -90,7 +90,7 @@ fn raw_of(at: NonNull<u8>) -> u64 {
 /// `raw` must come from [`raw_of`].
 #[inline]
 unsafe fn pointer_of(raw: u64) -> NonNull<u8> {
-    // SAFETY: it was not null when it became a number.
+    // SAFETY: `raw` was created from a non-null pointer.
     unsafe { NonNull::new_unchecked(std::ptr::with_exposed_provenance_mut(raw as usize)) }
 }
 
@@ -100,7 +100,7 @@ macro_rules! record {
         #[repr(transparent)]
         pub(crate) struct $name(NonNull<u8>);
 
-        // SAFETY: a record owns its allocation alone, like a box of bytes.
+        // SAFETY: a record owns its allocation exclusively, like `Box<[u8]>`.
         unsafe impl Send for $name {}
         // SAFETY: nothing changes through a shared reference.
         unsafe impl Sync for $name {}
@@ -113,7 +113,7 @@ macro_rules! record {
             }
         }
 
-        // SAFETY: the pointer is the whole record; it is an address of user space, so below 2^48.
+        // SAFETY: the record is just a pointer, and user-space addresses are below 2^48.
         unsafe impl Thin for $name {
             type View<'a> = $view;
 
@@ -122,13 +122,13 @@ macro_rules! record {
             }
 
             unsafe fn from_raw(raw: u64) -> Self {
-                // SAFETY: the caller gives a number that `into_raw` returned.
+                // SAFETY: the caller passes a value returned by `into_raw`.
                 Self(unsafe { pointer_of(raw) })
             }
 
             #[inline]
             unsafe fn key<'a>(raw: u64) -> &'a [u8] {
-                // SAFETY: the caller says that the record lives for 'a.
+                // SAFETY: the caller guarantees that the record lives for 'a.
                 unsafe { Self::key_at(pointer_of(raw)) }
             }
 
@@ -137,7 +137,7 @@ macro_rules! record {
             where
                 Self: 'a,
             {
-                // SAFETY: the caller says that the record lives for 'a.
+                // SAFETY: the caller guarantees that the record lives for 'a.
                 unsafe { $lend(pointer_of(raw)) }
             }
         }
@@ -171,14 +171,14 @@ record! {
     ScoreRecord, ScoreView<'a>, ScoreRecord::view_at
 }
 
-/// A field and its value, lent.
+/// A borrowed field and value.
 #[derive(Clone, Copy)]
 pub(crate) struct FieldView<'a> {
     pub(crate) field: &'a [u8],
     pub(crate) value: &'a [u8],
 }
 
-/// A member of a sorted set, lent.
+/// A borrowed sorted set member.
 #[derive(Clone, Copy)]
 pub(crate) struct ScoreView<'a> {
     pub(crate) member: &'a [u8],
@@ -189,7 +189,7 @@ pub(crate) struct ScoreView<'a> {
 impl MemberRecord {
     pub(crate) fn new(member: &[u8]) -> Self {
         let at = allocate(len_width(member.len()) + member.len());
-        // SAFETY: the allocation has room for the length and the member.
+        // SAFETY: the allocation is large enough for the length and the member.
         unsafe {
             let width = write_len(at.as_ptr(), member.len());
             at.as_ptr().add(width).copy_from_nonoverlapping(member.as_ptr(), member.len());
@@ -223,7 +223,7 @@ impl FieldRecord {
     pub(crate) fn new(field: &[u8], value: &[u8]) -> Self {
         let heads = len_width(field.len()) + len_width(value.len());
         let at = allocate(heads + field.len() + value.len());
-        // SAFETY: the allocation has room for both lengths and both texts.
+        // SAFETY: the allocation is large enough for both lengths and both strings.
         unsafe {
             let start = at.as_ptr();
             let width = write_len(start, field.len());
@@ -239,14 +239,14 @@ impl FieldRecord {
         unsafe { Self::view_at(self.0) }
     }
 
-    /// Writes another value over the present one if it is as long.
+    /// Overwrites the value in place if the length is unchanged. Returns whether it did.
     pub(crate) fn overwrite(&mut self, value: &[u8]) -> bool {
         let old = self.view().value;
         if old.len() != value.len() {
             return false;
         }
         let at = old.as_ptr().cast_mut();
-        // SAFETY: `at` lies in our own allocation, which we hold mutably, with that many bytes.
+        // SAFETY: `at` points to that many bytes of our own allocation, which is mutably borrowed.
         unsafe { at.copy_from(value.as_ptr(), value.len()) }
         true
     }
@@ -290,7 +290,7 @@ const SCORE: usize = size_of::<f64>();
 impl ScoreRecord {
     pub(crate) fn new(member: &[u8], score: f64) -> Self {
         let at = allocate(SCORE + len_width(member.len()) + member.len());
-        // SAFETY: the allocation has room for the score, the length and the member.
+        // SAFETY: the allocation is large enough for the score, the length and the member.
         unsafe {
             at.as_ptr().cast::<f64>().write_unaligned(score);
             let width = SCORE + write_len(at.as_ptr().add(SCORE), member.len());
@@ -305,7 +305,7 @@ impl ScoreRecord {
     }
 
     pub(crate) fn set_score(&mut self, score: f64) {
-        // SAFETY: the score's place is in our allocation, which we hold mutably.
+        // SAFETY: the score is within our allocation, which is mutably borrowed.
         unsafe { self.0.as_ptr().cast::<f64>().write_unaligned(score) }
     }
 
@@ -329,7 +329,7 @@ impl ScoreRecord {
     /// The record at `raw` must live for `'a`.
     #[inline]
     unsafe fn view_at<'a>(raw: NonNull<u8>) -> ScoreView<'a> {
-        // SAFETY: `new` wrote the score first and the member behind it.
+        // SAFETY: `new` wrote the score followed by the member.
         unsafe {
             ScoreView {
                 member: Self::key_at(raw),
@@ -340,8 +340,8 @@ impl ScoreRecord {
     }
 }
 
-/// Where a [`ScoreRecord`] is. The sorted set that holds both keeps the record alive as long as the
-/// pointer is in its tree, and never gives the pointer away.
+/// A non-owning pointer to a [`ScoreRecord`]. The sorted set keeps the record alive while the
+/// pointer is in its tree, and never exposes the pointer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ScorePtr(NonNull<u8>);
 
@@ -375,7 +375,7 @@ mod tests {
                 assert!(record.overwrite(&other));
                 assert_eq!((record.view().field, record.view().value), (field, &other[..]));
                 assert!(!record.overwrite(&vec![0; value.len() + 1]), "another length");
-                // SAFETY: the number was given up just before.
+                // SAFETY: the value was just returned by `into_raw`.
                 let again = unsafe { FieldRecord::from_raw(record.into_raw()) };
                 assert_eq!(again.view().field, field);
             }

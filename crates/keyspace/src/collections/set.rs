@@ -1,7 +1,7 @@
-//! Sets: members without order.
+//! Unordered sets.
 //!
-//! A small set of integers is an [`IntSet`], another small set a packed sequence, a large one a
-//! table.
+//! A small set is an [`IntSet`] if all members are integers, otherwise a pack. A large set is a
+//! hash table.
 
 use super::frozen::FrozenSet;
 use super::index::Index;
@@ -13,15 +13,15 @@ use super::record::MemberRecord;
 use super::repeats;
 use crate::value::{Encoding, EncodingLimits, parse_int};
 
-/// Members without order.
+/// An unordered set of strings.
 pub struct Set {
-    /// Special are those of integers.
+    /// `Special` is the intset encoding.
     body: Body,
 }
 
 type Body = OneOf<Pack, Box<Index<MemberRecord>>, IntSet>;
 
-/// An intset never grows beyond this, whatever the settings allow.
+/// Hard limit on intset entries, regardless of settings.
 const INTSET_ENTRIES_MAX: usize = 1 << 30;
 
 impl Clone for Set {
@@ -54,12 +54,12 @@ impl std::fmt::Debug for Set {
 }
 
 impl Set {
-    /// A set without members.
+    /// Creates an empty set.
     pub fn new() -> Set {
         Set { body: Body::special(IntSet::new()) }
     }
 
-    /// The set that an intset is.
+    /// Builds a set from an intset.
     pub fn from_ints(ints: IntSet, limits: &EncodingLimits) -> Set {
         let large = ints.len() > limits.set_max_intset_entries;
         let mut set = Set { body: Body::special(ints) };
@@ -69,10 +69,10 @@ impl Set {
         set
     }
 
-    /// The set that a packed sequence of members is.
+    /// Builds a set from a pack of members.
     ///
     /// # Errors
-    /// When a member stands twice.
+    /// If a member is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Set, InvalidPack> {
         if repeats(pack.iter()) {
             return Err(InvalidPack);
@@ -86,17 +86,17 @@ impl Set {
         Ok(set)
     }
 
-    /// The packed sequence, while the set is one.
+    /// Returns the pack, if the set has that encoding.
     pub fn as_pack(&self) -> Option<&Pack> {
         if let Form::Packed(pack) = self.body.get() { Some(pack) } else { None }
     }
 
-    /// The intset, while the set is one.
+    /// Returns the intset, if the set has that encoding.
     pub fn as_ints(&self) -> Option<&IntSet> {
         if let Form::Special(ints) = self.body.get() { Some(ints) } else { None }
     }
 
-    /// The members as they are now, if there are many.
+    /// Returns a point-in-time view if the set is stored as a table.
     pub(super) fn freeze(&self) -> Option<FrozenSet> {
         match self.body.get() {
             Form::Special(_) | Form::Packed(_) => None,
@@ -104,7 +104,7 @@ impl Set {
         }
     }
 
-    /// How many members there are.
+    /// Number of members.
     pub fn len(&self) -> usize {
         match self.body.get() {
             Form::Special(ints) => ints.len(),
@@ -113,7 +113,7 @@ impl Set {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         match self.body.get() {
             Form::Special(ints) => ints.is_empty(),
@@ -131,7 +131,7 @@ impl Set {
         }
     }
 
-    /// How many bytes the set has reserved outside its own struct.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
             Form::Special(ints) => ints.allocated(),
@@ -140,7 +140,7 @@ impl Set {
         }
     }
 
-    /// Whether there is such a member.
+    /// Whether `member` is in the set.
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.body.get() {
@@ -150,7 +150,7 @@ impl Set {
         }
     }
 
-    /// Adds a member; false if it was there.
+    /// Inserts a member. Returns `false` if it was already present.
     #[inline]
     pub fn insert(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
         if let Form::Large(table) = self.body.get_mut() {
@@ -159,7 +159,7 @@ impl Set {
         self.insert_small(member, limits)
     }
 
-    /// Adds members; gives how many are new. Of many, memory is read for several at once.
+    /// Inserts members, prefetching in batches. Returns the number added.
     #[inline]
     pub fn insert_all<'m>(
         &mut self,
@@ -209,18 +209,18 @@ impl Set {
             }
             Form::Large(table) => return add_to_table(table, member),
         }
-        // In its new form the set takes the member for good.
+        // Retry in the new encoding, which can hold the member.
         self.insert_small(member, limits)
     }
 
-    /// Asks the processor to fetch these members of a large set.
+    /// Prefetches these members of a large set.
     pub(crate) fn prefetch(&self, members: &[&[u8]]) {
         if let Form::Large(table) = self.body.get() {
             table.prefetch(members);
         }
     }
 
-    /// Removes a member; false if there was none.
+    /// Removes a member. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self.body.get_mut() {
             Form::Special(ints) => parse_int(member).is_some_and(|number| ints.remove(number)),
@@ -244,8 +244,8 @@ impl Set {
         ints.into_iter().flatten().map(Item::Int).chain(pack.into_iter().flatten()).chain(records)
     }
 
-    /// Visits some members from the cursor on (0 to begin) and returns the next cursor, 0 when all
-    /// have been visited. Members that are there during a whole scan are visited.
+    /// Runs one scan step from `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Every member present for the whole scan is visited.
     pub fn scan(&self, cursor: u64, visit: &mut dyn FnMut(Item<'_>)) -> u64 {
         match self.body.get() {
             Form::Large(table) => table.scan(cursor, |member| visit(Item::Bytes(member))),
@@ -256,7 +256,7 @@ impl Set {
         }
     }
 
-    /// Some member, chosen by the random number.
+    /// Returns a member selected by `random`.
     pub fn random(&self, random: u64) -> Option<Item<'_>> {
         let index = random.checked_rem(self.len() as u64)? as usize;
         match self.body.get() {
@@ -266,7 +266,7 @@ impl Set {
         }
     }
 
-    /// Removes some member, chosen by the random number, and shows it to `visit`.
+    /// Removes a member selected by `random` and passes it to `visit`.
     pub fn pop_with<R>(&mut self, random: u64, visit: impl FnOnce(&[u8]) -> R) -> Option<R> {
         if let Form::Large(table) = self.body.get_mut() {
             let member = table.random(random)?.to_vec();
@@ -309,7 +309,7 @@ fn fits_a_pack(len: usize, member: &[u8], limits: &EncodingLimits) -> bool {
     len < limits.set_max_listpack_entries && member.len() <= limits.set_max_listpack_value
 }
 
-/// Whether the texts of the numbers, of which the longest are at the ends, fit in a pack.
+/// Whether the integers' string forms fit in a pack. The longest is the minimum or the maximum.
 fn ints_fit_a_pack(ints: &IntSet, limits: &EncodingLimits) -> bool {
     [0, ints.len().wrapping_sub(1)]
         .into_iter()

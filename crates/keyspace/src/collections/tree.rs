@@ -1,21 +1,20 @@
-//! Members in the order of a sorted set, with their ranks: a B+tree whose nodes count what is below
-//! them.
+//! An order-statistic B+tree for sorted sets: nodes store subtree counts to support rank queries.
 //!
-//! A leaf holds scores and pointers to members that somebody else owns (the index of the sorted
-//! set), so a member's text is stored once. Texts are looked at only where scores are equal.
+//! Leaves hold scores and pointers to members owned by the sorted set's index, so each member is
+//! stored once. Members are compared only when scores tie.
 //!
-//! **Invariants:** slots ascend by (score, member) through the whole tree; a child's `count` and
-//! `first` are those of the nodes below it; no node but the root is empty.
+//! **Invariants:** slots are sorted by (score, member) across the tree; a child's `count` and
+//! `first` match its subtree; only the root may be empty.
 
 use std::cmp::Ordering;
 
 /// A pointer to a member's text, valid as long as it is in a tree.
 pub(crate) trait MemberPtr: Copy {
-    /// The text.
+    /// The member's bytes.
     fn member(&self) -> &[u8];
 }
 
-/// One member: its score and where its text is.
+/// A score and a pointer to its member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ranked<P> {
     pub(crate) score: f64,
@@ -23,7 +22,7 @@ pub(crate) struct Ranked<P> {
 }
 
 impl<P: MemberPtr> Ranked<P> {
-    /// How this member is ordered to one of that score and text.
+    /// Compares this entry with `(score, member)`.
     #[inline]
     fn order(&self, score: f64, member: &[u8]) -> Ordering {
         // Scores are never NaN, and -0 equals 0.
@@ -36,7 +35,7 @@ impl<P: MemberPtr> Ranked<P> {
 
 const LEAF_MAX: usize = 64;
 const INNER_MAX: usize = 64;
-/// A leaf grows by this many places at a time, so that it wastes few.
+/// Leaf capacity grows in steps of this size, to limit waste.
 const LEAF_STEP: usize = 16;
 
 /// The tree. See the module.
@@ -89,7 +88,7 @@ impl<P: MemberPtr> Tree<P> {
         }
     }
 
-    /// Gives the member with this score and text another score; false if it is not in the tree.
+    /// Changes a member's score. Returns `false` if it is not in the tree.
     pub(crate) fn rescore(&mut self, score: f64, member: &[u8], new: f64) -> bool {
         match self.root.take(score, member, Some(new)) {
             Removal::Absent => false,
@@ -105,7 +104,7 @@ impl<P: MemberPtr> Tree<P> {
     /// Removes and returns the member with this rank.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `rank` is out of range.
     pub(crate) fn remove_at(&mut self, rank: usize) -> Ranked<P> {
         assert!(rank < self.len, "rank {rank} in a tree of {}", self.len);
         let removed = self.root.remove_at(rank);
@@ -118,18 +117,18 @@ impl<P: MemberPtr> Tree<P> {
         while let Node::Inner(children) = &mut self.root {
             match children.len() {
                 0 => self.root = Node::Leaf(Vec::new()),
-                1 => self.root = children.pop().expect("there is one").node,
+                1 => self.root = children.pop().expect("length checked above").node,
                 _ => break,
             }
         }
     }
 
-    /// How many members come before that score and text: the rank of the member, if it is there.
+    /// Number of members that sort before `(score, member)`, which is its rank if present.
     pub(crate) fn rank_of(&self, score: f64, member: &[u8]) -> usize {
         self.partition(|slot| slot.order(score, member) == Ordering::Less)
     }
 
-    /// How many members are `before`, which must hold for a prefix of the order.
+    /// Number of members that satisfy `before`, which must hold for a prefix of the order.
     pub(crate) fn partition(&self, before: impl Fn(&Ranked<P>) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
@@ -145,7 +144,7 @@ impl<P: MemberPtr> Tree<P> {
         }
     }
 
-    /// The members from this rank on.
+    /// Iterates forwards from `rank`.
     pub(crate) fn iter_from(&self, rank: usize) -> TreeIter<'_, P> {
         TreeIter { tree: self, next: rank, leaf: [].iter() }
     }
@@ -155,7 +154,7 @@ impl<P: MemberPtr> Tree<P> {
         TreeIterBack { tree: self, end: end.min(self.len), leaf: [].iter() }
     }
 
-    /// The leaf that has this rank, and the place in it.
+    /// Returns the leaf containing `rank` and the index within it.
     fn leaf_of(&self, rank: usize) -> (&[Ranked<P>], usize) {
         let (mut node, mut rank) = (&self.root, rank);
         loop {
@@ -170,14 +169,14 @@ impl<P: MemberPtr> Tree<P> {
         }
     }
 
-    /// How many bytes the nodes have reserved.
+    /// Bytes allocated for the nodes.
     #[cfg(test)]
     fn heap_bytes(&self) -> usize {
         self.root.heap_bytes()
     }
 }
 
-/// The child that has this rank, and the rank within it.
+/// Returns the child containing `rank` and the rank within it.
 fn child_of<P>(children: &[Child<P>], mut rank: usize) -> (usize, usize) {
     for (at, child) in children.iter().enumerate() {
         if rank < child.count {
@@ -214,7 +213,7 @@ impl<P: MemberPtr> Node<P> {
         Child { count: self.count(), first: self.first(), node: self }
     }
 
-    /// Inserts below this node. A node that was full gives its right part to be put beside it.
+    /// Inserts into this subtree. Returns the new right sibling if the node splits.
     fn insert(&mut self, slot: Ranked<P>, rightmost: bool) -> Option<Child<P>> {
         match self {
             Node::Leaf(slots) => insert_in_leaf(slots, slot, rightmost),
@@ -264,8 +263,8 @@ impl<P: MemberPtr> Node<P> {
         }
     }
 
-    /// Removes the member with this score and text; or gives it another score, if there is one and
-    /// the member stays in its place with it.
+    /// Removes the member. If `new` is given and does not change its position, updates the score in
+    /// place instead.
     fn take(&mut self, score: f64, member: &[u8], new: Option<f64>) -> Removal<P> {
         match self {
             Node::Leaf(slots) => take_from_leaf(slots, score, member, new),
@@ -302,7 +301,7 @@ impl<P: MemberPtr> Node<P> {
     }
 }
 
-/// What became of a member that was to be removed, or to get another score.
+/// Result of removing or rescoring a member.
 enum Removal<P> {
     Absent,
     Rescored,
@@ -319,7 +318,7 @@ fn take_from_leaf<P: MemberPtr>(
     if !slots.get(at).is_some_and(|slot| slot.order(score, member).is_eq()) {
         return Removal::Absent;
     }
-    // At the edges of a leaf the neighbours are elsewhere: not worth looking for.
+    // At a leaf's edge the neighbour is in another leaf, which is not worth a lookup.
     if let Some(new) = new
         && at > 0
         && at + 1 < slots.len()
@@ -346,7 +345,7 @@ fn insert_in_leaf<P: MemberPtr>(
         slots.insert(at, slot);
         return None;
     }
-    // Members that arrive in order leave full leaves behind.
+    // Ascending inserts leave full leaves.
     let keep = if rightmost && at == slots.len() { slots.len() } else { LEAF_MAX / 2 };
     let mut right = Vec::with_capacity((slots.len() - keep + LEAF_STEP).min(LEAF_MAX));
     right.extend(slots.drain(keep..));
@@ -359,7 +358,7 @@ fn insert_in_leaf<P: MemberPtr>(
     Some(Node::Leaf(right).into_child())
 }
 
-/// Joins a child that has become small with a neighbour, if both leave room in one node.
+/// Merges an underfull child with a sibling if the result has capacity to spare.
 fn join_if_small<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
     let len = children[at].node.len();
     if len >= LEAF_MAX / 4 {
@@ -379,11 +378,11 @@ fn join_if_small<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
     match (&mut joined.node, right.node) {
         (Node::Leaf(slots), Node::Leaf(more)) => slots.extend(more),
         (Node::Inner(nodes), Node::Inner(more)) => nodes.extend(more),
-        _ => unreachable!("neighbours are of one height"),
+        _ => unreachable!("siblings have the same height"),
     }
 }
 
-/// Members from some rank on.
+/// Forward iterator in rank order.
 pub(crate) struct TreeIter<'a, P> {
     tree: &'a Tree<P>,
     next: usize,
@@ -407,7 +406,7 @@ impl<'a, P: MemberPtr> Iterator for TreeIter<'a, P> {
     }
 }
 
-/// Members before some rank, backwards.
+/// Reverse iterator in rank order.
 pub(crate) struct TreeIterBack<'a, P> {
     tree: &'a Tree<P>,
     end: usize,
@@ -436,7 +435,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A member whose text is its number, in big endian, kept in a table that lives forever.
+    /// A member whose bytes are a big-endian number, stored in a static table.
     #[derive(Debug, Clone, Copy)]
     struct Numbered(&'static [u8; 2]);
 

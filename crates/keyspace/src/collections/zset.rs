@@ -1,8 +1,8 @@
-//! Sorted sets: members with scores, in the order of scores and, where those are equal, of texts.
+//! Sorted sets: members ordered by score, then lexicographically.
 //!
-//! A small one is a packed sequence of member, score, member, score in that order. A large one is
-//! a table that finds a member's score and a counted tree that finds ranks and ranges; the members'
-//! texts are in the table's records, the tree points to them.
+//! A small one is a sorted pack of alternating members and scores. A large one has a hash table for
+//! score lookups and an order-statistic tree for ranks and ranges. The table's records own the
+//! members; the tree points to them.
 //!
 //! **Invariant:** a record is in the table exactly as long as a pointer to it is in the tree.
 
@@ -30,40 +30,40 @@ pub struct SortedSet {
 type Body = OneOf<Pack, Box<Large>, Never>;
 
 struct Large {
-    // The tree goes first when both are dropped: it points into the records.
+    // Declared first so that it is dropped first: it points into the records.
     tree: Tree<ScorePtr>,
     index: Index<ScoreRecord>,
 }
 
-/// One end of a range of scores.
+/// A bound of a score range.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ScoreBound {
     /// The score.
     pub value: f64,
-    /// Whether that score itself is outside.
+    /// Whether the bound itself is excluded.
     pub exclusive: bool,
 }
 
-/// One end of a range of members that all have the same score.
+/// A bound of a lexicographic range, over members with equal scores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LexBound<'a> {
     /// Before every member (`-`).
     Min,
     /// After every member (`+`).
     Max,
-    /// This text and what lies inwards of it (`[a`).
+    /// An inclusive bound (`[a`).
     Inclusive(&'a [u8]),
-    /// What lies inwards of this text (`(a`).
+    /// An exclusive bound (`(a`).
     Exclusive(&'a [u8]),
 }
 
 impl ScoreBound {
-    /// Whether a score lies before the range that begins here.
+    /// Whether `score` falls below this lower bound.
     fn begins_after(self, score: f64) -> bool {
         if self.exclusive { score <= self.value } else { score < self.value }
     }
 
-    /// Whether a score lies in or before the range that ends here.
+    /// Whether `score` satisfies this upper bound.
     fn ends_at_or_after(self, score: f64) -> bool {
         if self.exclusive { score < self.value } else { score <= self.value }
     }
@@ -111,15 +111,15 @@ impl std::fmt::Debug for SortedSet {
 }
 
 impl SortedSet {
-    /// A sorted set without members.
+    /// Creates an empty sorted set.
     pub fn new() -> SortedSet {
         SortedSet { body: Body::packed(Pack::new()) }
     }
 
-    /// The sorted set that a packed sequence of member, score, member, score is.
+    /// Builds a sorted set from a pack of alternating members and scores.
     ///
     /// # Errors
-    /// When a score is missing or no number, a member stands twice, or the order is wrong.
+    /// If a score is missing or not a number, a member is duplicated, or the order is wrong.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<SortedSet, InvalidPack> {
         if !pack.len().is_multiple_of(2) || repeats(pack.iter().step_by(2)) {
             return Err(InvalidPack);
@@ -142,12 +142,12 @@ impl SortedSet {
         Ok(set)
     }
 
-    /// The packed sequence, while the set is small.
+    /// Returns the pack, if the set has that encoding.
     pub fn as_pack(&self) -> Option<&Pack> {
         if let Form::Packed(pack) = self.body.get() { Some(pack) } else { None }
     }
 
-    /// How many members there are.
+    /// Number of members.
     pub fn len(&self) -> usize {
         match self.body.get() {
             Form::Packed(pack) => pack.len() / 2,
@@ -155,7 +155,7 @@ impl SortedSet {
         }
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         match self.body.get() {
             Form::Packed(pack) => pack.is_empty(),
@@ -171,7 +171,7 @@ impl SortedSet {
         }
     }
 
-    /// The members as they are now, if there are many.
+    /// Returns a point-in-time view if the set has the large encoding.
     pub(super) fn freeze(&self) -> Option<FrozenZSet> {
         match self.body.get() {
             Form::Packed(_) => None,
@@ -179,16 +179,16 @@ impl SortedSet {
         }
     }
 
-    /// How many bytes the set has reserved outside its own struct, those of the tree estimated.
+    /// Heap usage in bytes. The tree's share is estimated.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
             Form::Packed(pack) => pack.allocated(),
-            // A place in a leaf takes 16 bytes; leaves are about three quarters full.
+            // A leaf entry takes 16 bytes, and leaves are about three quarters full.
             Form::Large(large) => large.index.heap_bytes() + large.tree.len() * 22,
         }
     }
 
-    /// Asks the processor to fetch the scores of these members of a large set.
+    /// Prefetches the scores of these members of a large set.
     pub(crate) fn prefetch(&self, members: &[&[u8]]) {
         if let Form::Large(large) = self.body.get() {
             large.index.prefetch(members);
@@ -208,7 +208,7 @@ impl SortedSet {
         }
     }
 
-    /// Gives a member a score, adding it if it is new. Returns the score it had.
+    /// Inserts a member or updates its score. Returns the previous score.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
         let mut old = None;
         self.update(member, limits, |present| {
@@ -218,8 +218,8 @@ impl SortedSet {
         old
     }
 
-    /// Lets `decide` see the score that a member has, if it is there, and gives it the score that
-    /// `decide` returns, if it returns one.
+    /// Calls `decide` with the member's current score, if any, and stores the score it returns, if
+    /// any.
     ///
     /// # Panics
     /// If the score is NaN.
@@ -250,7 +250,7 @@ impl SortedSet {
         }
     }
 
-    /// Removes a member and returns the score it had.
+    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match self.body.get_mut() {
             Form::Packed(pack) => {
@@ -269,7 +269,7 @@ impl SortedSet {
         }
     }
 
-    /// How many members come before this one, and its score.
+    /// Returns the member's zero-based rank and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match self.body.get() {
             Form::Packed(pack) => Pairs(pack.iter())
@@ -297,7 +297,7 @@ impl SortedSet {
         }
     }
 
-    /// The ranks of the members in this range, of a set whose members all have one score.
+    /// The ranks of the members in this lexicographic range. Assumes that all scores are equal.
     pub fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         match self.body.get() {
             Form::Packed(_) => self.ranks_where(
@@ -329,7 +329,7 @@ impl SortedSet {
         self.iter_from(0)
     }
 
-    /// The members from this rank on, ascending.
+    /// Iterates in ascending order from `rank`.
     pub fn iter_from(&self, rank: usize) -> SortedIter<'_> {
         SortedIter(match self.body.get() {
             Form::Packed(pack) => {
@@ -365,7 +365,7 @@ impl SortedSet {
         }
     }
 
-    /// Removes the member with the lowest (`Front`) or highest score and shows it to `visit`.
+    /// Removes the member with the lowest (`Front`) or highest score and passes it to `visit`.
     pub fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>, f64) -> R) -> Option<R> {
         let last = self.len().checked_sub(1)?;
         let rank = if end == End::Front { 0 } else { last };
@@ -383,8 +383,8 @@ impl SortedSet {
         }
     }
 
-    /// Visits some members from the cursor on (0 to begin) and returns the next cursor, 0 when all
-    /// have been visited. Members that are there during a whole scan are visited.
+    /// Runs one scan step from `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Every member present for the whole scan is visited.
     pub fn scan(&self, cursor: u64, visit: &mut dyn FnMut(Item<'_>, f64)) -> u64 {
         match self.body.get() {
             Form::Packed(_) => {
@@ -397,7 +397,7 @@ impl SortedSet {
         }
     }
 
-    /// Some member with its score, chosen by the random number.
+    /// Returns a member and its score, selected by `random`.
     pub fn random(&self, random: u64) -> Option<(Item<'_>, f64)> {
         let rank = random.checked_rem(self.len() as u64)? as usize;
         self.iter_from(rank).next()
@@ -415,7 +415,7 @@ impl SortedSet {
         self.body = Body::large(self.to_large());
         match self.body.get_mut() {
             Form::Large(large) => large,
-            Form::Packed(_) => unreachable!("it was made large just now"),
+            Form::Packed(_) => unreachable!("converted above"),
         }
     }
 }
@@ -430,7 +430,7 @@ impl Large {
             None => self.add(hash, member, score),
             Some(old) if old == score => {}
             Some(old) if self.index.readers().is_some() => {
-                // The record stays as it is for those who read it.
+                // A frozen view may share the record, so replace it instead of updating in place.
                 assert!(self.tree.remove(old, member), "every record is in the tree");
                 self.index.remove(hash, member);
                 self.add(hash, member, score);
@@ -462,10 +462,9 @@ impl Large {
     }
 }
 
-/// A score as it is kept: a number, and of the two zeros the positive one, which is also what the
-/// packed form of Redis keeps.
+/// Asserts that the score is not NaN and maps -0 to +0, as Redis's listpack encoding does.
 fn proper(score: f64) -> f64 {
-    assert!(!score.is_nan(), "a score is a number");
+    assert!(!score.is_nan(), "score must not be NaN");
     score + 0.0
 }
 
@@ -492,7 +491,7 @@ fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
     with_score_item(score, |score| pack.insert(at, &[Item::of(member), score]));
 }
 
-/// How a member is ordered to one with that score and text.
+/// Compares an entry with `(score, member)`.
 fn order(one: (Item<'_>, f64), score: f64, member: &[u8]) -> Ordering {
     match one.1.partial_cmp(&score) {
         Some(Ordering::Equal) | None => one.0.with_bytes(|text| text.cmp(member)),
@@ -500,9 +499,10 @@ fn order(one: (Item<'_>, f64), score: f64, member: &[u8]) -> Ordering {
     }
 }
 
-/// Shows the packed form of a score: a number if it is a whole one, else its shortest text.
+/// Calls `visit` with the packed form of a score: an integer if it is whole, else its shortest
+/// string.
 fn with_score_item<R>(score: f64, visit: impl FnOnce(Item<'_>) -> R) -> R {
-    /// Whole numbers up to here are exact as doubles and as integers.
+    /// Integers up to this value convert exactly between `f64` and `i64`.
     const EXACT: f64 = 9_007_199_254_740_992.0;
     if score.abs() <= EXACT && score.fract() == 0.0 {
         return visit(Item::Int(score as i64));
@@ -553,8 +553,8 @@ impl<'a> Iterator for SortedIter<'a> {
     }
 }
 
-/// The members of a packed set with their scores, descending. A pack is read forwards only, so their
-/// places are noted first.
+/// Reverse iterator over a packed sorted set. A pack can only be read forwards, so the offsets are
+/// collected first.
 struct PackIterBack<'a> {
     pack: &'a Pack,
     places: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Expiry: what is noted when an end changes, and the removal of what is over.
+//! Expiry: maintains the expiry indexes and removes expired keys and fields.
 
 use slotward_types::{Slot, UnixMillis};
 
@@ -11,23 +11,24 @@ use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::table::{Thin, home_of};
 
-/// Fields that are removed at once from one hash: more of them are left for the next time.
+/// Maximum number of fields that active expiry removes from one hash per call.
 const FIELDS_AT_ONCE: usize = 256;
 
-/// Keys that are due for which memory is read at once.
+/// Number of expired keys prefetched per batch.
 const FETCHED_TOGETHER: usize = 16;
 
 impl<'a> Db<'a> {
-    /// When the keys of the slot in this database end, if any does.
+    /// The slot's expiry index in this database, if any key has a TTL.
     #[inline]
     fn ends(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
         self.assert_held(slot);
         let ends = self.keyspace.slots.ends(db, slot)?;
-        // SAFETY: the slot is held for 'a. No method keeps the reference while another asks for it.
+        // SAFETY: the slot is held for 'a, and no method keeps the reference while another obtains
+        // one.
         unsafe { (*ends).as_deref_mut() }
     }
 
-    /// Notes when a key ends and when it ended before; `None` = it does not, or is not there.
+    /// Records a change of a key's expiry time. `None` means no TTL or no key.
     pub(super) fn expiry_moved(
         &self,
         db: DbIndex,
@@ -47,7 +48,7 @@ impl<'a> Db<'a> {
         ends.moved(key.hash, was, is, self.now);
         let has_keys = ends.has_keys();
         if !has_keys {
-            // It would outweigh the few keys that most slots of a small data set have.
+            // Free the empty index: in a small data set it would outweigh the slot's few keys.
             *place = None;
         }
         if had_keys != has_keys {
@@ -60,11 +61,12 @@ impl<'a> Db<'a> {
         self.keyspace.counters.add(db, Counted::Volatile, delta);
     }
 
-    /// Removes keys of the slot, in all databases, whose time has come, and fields of hashes, looking at about
-    /// `budget` keys that end. Returns how many were removed; they are in [`Db::take_expired`] and
+    /// Active expiry: removes the slot's expired keys and hash fields in all databases, examining
+    /// about `budget` keys with a TTL. Returns the number removed; see [`Db::take_expired`] and
     /// [`Db::take_expired_fields`]. Does nothing unless the policy is [`ExpiryPolicy::Delete`].
     ///
-    /// Repeated for as long as [`crate::Keyspace::is_due`] says so, it removes all that is due.
+    /// Call it repeatedly while [`crate::Keyspace::is_due`] is true to remove everything that has
+    /// expired.
     pub fn expire_due(&mut self, slot: Slot, budget: usize) -> usize {
         self.settle();
         self.assert_held(slot);
@@ -72,7 +74,7 @@ impl<'a> Db<'a> {
             return 0;
         }
         let mut removed = 0;
-        // Those whose time comes later are noted again by what is left of the hash.
+        // A hash that still has fields with a TTL is re-indexed by `expire_fields`.
         for (db, key) in self.keyspace.field_expiry.take_due(slot, self.now, budget.max(1)) {
             removed += self.expire_fields(db, &self.keyspace.key(&key), FIELDS_AT_ONCE);
         }
@@ -89,17 +91,17 @@ impl<'a> Db<'a> {
         removed
     }
 
-    /// Removes up to so many keys that the index knows to be due.
+    /// Removes up to `budget` expired keys found in the index.
     fn expire_indexed(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         for removed in 0..budget {
-            // The first has been fetched with those of other slots, and is often the only one.
+            // The first key was prefetched in a batch across slots, and is often the only one.
             if removed % FETCHED_TOGETHER == 1 {
                 self.prefetch_due(db, slot);
             }
             let due = self.ends(db, slot).and_then(|ends| ends.first_due(self.now));
             let Some(end) = due else { return removed };
             let found = self.take_ended(db, slot, end);
-            debug_assert!(found.is_some(), "the index of slot {slot} has an end that is no key's");
+            debug_assert!(found.is_some(), "stale entry in the expiry index of slot {slot}");
             match found {
                 Some(entry) => self.note_expired(db, entry),
                 None => self.ends(db, slot).into_iter().for_each(|ends| ends.forget(end)),
@@ -108,7 +110,7 @@ impl<'a> Db<'a> {
         budget
     }
 
-    /// Asks the processor to fetch the next keys that are due.
+    /// Prefetches the next expired keys.
     fn prefetch_due(&mut self, db: DbIndex, slot: Slot) {
         let (Some(ends), Some(table)) = (self.ends(db, slot), self.table_at(db, slot)) else {
             return;
@@ -118,14 +120,14 @@ impl<'a> Db<'a> {
         hashes().for_each(|hash| table.prefetch_entry(hash));
     }
 
-    /// Takes out the entry that an end of the index stands for.
+    /// Removes and returns the entry that an indexed deadline refers to.
     fn take_ended(&mut self, db: DbIndex, slot: Slot, end: End) -> Option<Entry> {
         let is_meant = |raw: u64| {
             // SAFETY: the entry is in a table whose slot is held.
             let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
             entry.expires_at().map(End::time) == Some(end.at())
         };
-        // The index has of the hash what its home and its tag need.
+        // The index stores enough hash bits to determine the home and the tag.
         let hash = end.hash();
         self.by_time(|db_view| {
             db_view.take_found(db, slot, hash, |table| {
@@ -134,8 +136,8 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// Goes on with the pass through the table, if there is to be one, looking at about so many keys that end.
-    /// Returns how many it removed.
+    /// Advances the table sweep, if one is due, over about `budget` keys with a TTL. Returns the
+    /// number removed.
     fn expire_passing(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         let (mut removed, mut left) = (0, budget);
         while left > 0 {
@@ -147,7 +149,8 @@ impl<'a> Db<'a> {
             let Some(cursor) = cursor else { break };
             let home = home_of(homes, u64::from(cursor));
             let (seen, due) = self.pass_home(db, slot, home);
-            // Before keys go, and homes with them: the cursor's steps depend on how many there are.
+            // Advance the cursor before removing keys: removals merge homes, and the step depends
+            // on their count.
             let next =
                 self.table_at(db, slot).map_or(0, |table| table.scan_next(u64::from(cursor)));
             self.ends(db, slot).into_iter().for_each(|ends| ends.passed(next as u32));
@@ -158,14 +161,15 @@ impl<'a> Db<'a> {
         removed
     }
 
-    /// Notes when the keys of a home end. Returns how many do, and those whose time has come.
+    /// Indexes the expiry times in one home. Returns the number of keys with a TTL, and the expired
+    /// keys.
     fn pass_home(&mut self, db: DbIndex, slot: Slot, home: u32) -> (usize, Vec<Box<[u8]>>) {
         let (mut seen, mut due) = (0, Vec::new());
         let now = self.now;
         let Some(ends) = self.ends(db, slot) else { return (0, due) };
         let Some(table) = self.table_at(db, slot) else { return (0, due) };
         table.prefetch_entries(home);
-        // The mark in an entry's number spares us looking at those that do not end.
+        // The pointer tag avoids dereferencing entries without a TTL.
         for raw in table.raws(home).filter(|raw| raw & VOLATILE != 0) {
             seen += 1;
             // SAFETY: the entry is in a table whose slot is held.
@@ -180,14 +184,15 @@ impl<'a> Db<'a> {
         (seen, due)
     }
 
-    /// Removes an expired key and notes it.
+    /// Removes an expired key and records it for propagation.
     pub(super) fn expire(&mut self, db: DbIndex, key: &Key<'_>) {
         if let Some(entry) = self.by_time(|view| view.take_entry(db, key)) {
             self.note_expired(db, entry);
         }
     }
 
-    /// Does what time has done, not who met the key.
+    /// Runs `act` with no actor, so that an expiry is not attributed to the client that triggered
+    /// it.
     fn by_time<R>(&mut self, act: impl FnOnce(&mut Self) -> R) -> R {
         let actor = std::mem::take(&mut self.actor);
         let result = act(self);
@@ -202,8 +207,8 @@ impl<'a> Db<'a> {
         self.discard(entry);
     }
 
-    /// Removes fields of a hash whose time has come, the earliest first and at most so many, and notes them.
-    /// Returns how many. Does nothing if there are none, or no hash.
+    /// Removes and records up to `max` expired fields of a hash, earliest first, and returns their
+    /// count. Does nothing if the key is not a hash.
     pub(super) fn expire_fields(&mut self, db: DbIndex, key: &Key<'_>, max: usize) -> usize {
         self.settle();
         let selected = std::mem::replace(&mut self.index, db);
@@ -221,7 +226,8 @@ impl<'a> Db<'a> {
             }
             removed = fields.len();
             if !emptied {
-                // Whoever looked for it made it forgotten, and what is left may end at the same time.
+                // The caller may have taken the hash out of the index, and its earliest expiry time
+                // may be unchanged, so re-index it explicitly.
                 self.note_fields(db, key);
             }
             if !fields.is_empty() {
@@ -234,7 +240,7 @@ impl<'a> Db<'a> {
         removed
     }
 
-    /// Notes when the first field of a hash ends, which may be noted already.
+    /// Indexes a hash's earliest field expiry time. Idempotent.
     fn note_fields(&self, db: DbIndex, key: &Key<'_>) {
         let table = self.table_at(db, key.slot);
         let entry = table.and_then(|table| table.find(key.hash, key.bytes));
@@ -242,7 +248,7 @@ impl<'a> Db<'a> {
         self.field_expiry_moved(key.slot, db, key.bytes, None, next);
     }
 
-    /// Notes when the first field of a hash ends, which has changed perhaps.
+    /// Updates the index if a hash's earliest field expiry time has changed.
     #[inline]
     pub(super) fn field_expiry_moved(
         &self,

@@ -1,7 +1,7 @@
-//! One database as an operation that holds slots sees it.
+//! An operation's view of one database, restricted to the slots it has locked.
 //!
-//! All access to tables goes through here while a slot is held; what a change needs besides (the
-//! capture for snapshots, watches, counts, hints) happens in [`write`].
+//! All table access goes through this view while the slot is held. The side effects of a write
+//! (snapshot capture, watches, counters, hints) are in [`write`].
 #![allow(unsafe_code)]
 
 mod expiry;
@@ -24,29 +24,29 @@ use crate::lock::Locked;
 use crate::table::{Table, Thin};
 use crate::value::EncodingLimits;
 
-/// What to do with a key whose time has come.
+/// How to treat an expired key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiryPolicy {
-    /// A master: it is removed when met, and noted in [`Db::take_expired`].
+    /// On a master: delete it on access and report it in [`Db::take_expired`].
     Delete,
-    /// A replica: it is shown as absent; its master removes it.
+    /// On a replica: treat it as absent until the master deletes it.
     Hide,
-    /// Applying the master's stream, or loading: it is a key like any other.
+    /// When applying the replication stream or loading: treat it as live.
     Ignore,
 }
 
-/// What a write of a string does to the expiry.
+/// The effect of a string write on the key's TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetExpiry {
-    /// The key lives on without one.
+    /// Remove the TTL.
     Clear,
-    /// The key keeps the one it has.
+    /// Keep the current TTL.
     Keep,
-    /// The key ends then.
+    /// Expire at this time.
     At(UnixMillis),
 }
 
-/// Fields that were removed from a hash because their time had come.
+/// Expired fields removed from a hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpiredFields {
     /// The database.
@@ -55,59 +55,59 @@ pub struct ExpiredFields {
     pub key: Box<[u8]>,
     /// The fields, earliest first.
     pub fields: Vec<Box<[u8]>>,
-    /// Whether none was left, so that the key is gone too.
+    /// Whether the hash became empty and its key was deleted.
     pub emptied: bool,
 }
 
-/// A collection that was lent to be changed: what is to be put right when that is over.
+/// An outstanding mutable borrow of a collection, with the state needed for bookkeeping when it
+/// ends.
 struct Lent {
     slot: Slot,
     db: DbIndex,
-    /// The entry, which stays where it is until the loan is settled.
+    /// The entry, which does not move until `end_borrow`.
     raw: u64,
     memory_before: usize,
-    /// The earliest end of a field, if it is a hash that has one.
+    /// The earliest field expiry time before the borrow, for hashes.
     expiry_before: Option<UnixMillis>,
-    /// The caller said that it changed nothing.
+    /// Set by [`Db::unchanged`].
     unchanged: bool,
 }
 
-/// What most operations do not have.
+/// State that most operations never need.
 #[derive(Default)]
 struct Rare {
     expired: Vec<(DbIndex, Box<[u8]>)>,
     expired_fields: Vec<ExpiredFields>,
-    /// A hash without the fields that a replica hides, while it is lent.
+    /// On a replica, a temporary copy of a hash without its expired fields.
     shown: Option<Box<Hash>>,
 }
 
-/// One database as an operation that holds slots sees it. Every access asserts that the key's slot
-/// is held.
+/// An operation's view of one database. Every access asserts that the key's slot is held.
 pub struct Db<'a> {
     keyspace: &'a Keyspace,
     locked: &'a Locked<'a>,
     index: DbIndex,
     policy: ExpiryPolicy,
     now: UnixMillis,
-    /// What a use notes in an entry.
+    /// Computes the LRU/LFU bits of accessed entries.
     clock: AccessClock,
     limits: &'a EncodingLimits,
     lent: Option<Lent>,
-    /// In one piece, so that most operations only have to see that there is none.
+    /// Boxed together, so that most operations only check for `None`.
     rare: Option<Box<Rare>>,
     hits: u32,
     misses: u32,
-    /// Whether keys that have ended are kept for [`Db::take_expired`].
+    /// Whether expired keys are collected for [`Db::take_expired`].
     are_expired_noted: bool,
-    /// For whom this works; 0 for nobody.
+    /// The client that changes are attributed to; 0 for none.
     actor: u64,
-    /// What is noted, if it is asked for.
+    /// Recorded key events, if enabled.
     notes: Option<Box<Notes>>,
 }
 
 impl<'a> Db<'a> {
-    /// A view of the database through the slots that are held. Takes them mutably so that there is
-    /// one view at a time.
+    /// Creates a view over the locked slots. Borrows them mutably, so that only one view exists at
+    /// a time.
     ///
     /// # Panics
     /// When the slots are another keyspace's, or there is no such database.
@@ -121,7 +121,7 @@ impl<'a> Db<'a> {
         limits: &'a EncodingLimits,
     ) -> Db<'a> {
         assert!(locked.is_of(keyspace), "slots of another keyspace");
-        assert!(index.0 < keyspace.databases(), "there is no {index:?}");
+        assert!(index.0 < keyspace.databases(), "no such database: {index:?}");
         Db {
             keyspace,
             locked,
@@ -146,33 +146,32 @@ impl<'a> Db<'a> {
         self.index
     }
 
-    /// Whether uses of keys are noted.
+    /// Sets whether accesses update the keys' LRU/LFU metadata.
     pub fn note_uses(&mut self, are_noted: bool) {
         self.clock.silence(!are_noted);
     }
 
-    /// Turns to another database.
+    /// Switches to another database.
     ///
     /// # Panics
     /// When there is no such database.
     pub fn select(&mut self, index: DbIndex) {
-        assert!(index.0 < self.keyspace.databases(), "there is no {index:?}");
+        assert!(index.0 < self.keyspace.databases(), "no such database: {index:?}");
         self.index = index;
     }
 
-    /// Says for whom this works, for those who hear of its changes. What time does of its own is
-    /// nobody's.
+    /// Sets the actor reported to change listeners. Expiry is never attributed to an actor.
     #[inline]
     pub fn set_actor(&mut self, actor: u64) {
         self.actor = actor;
     }
 
-    /// From now on what [`Noted`] tells is kept for [`Db::take_notes`].
+    /// Starts recording each [`DbEvent`] for [`Db::take_events`].
     pub fn note(&mut self) {
         self.notes.get_or_insert_default();
     }
 
-    /// What was noted since this was last asked.
+    /// Takes the events recorded since the last call.
     pub fn take_notes(&mut self) -> Notes {
         self.notes.as_deref_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -190,7 +189,7 @@ impl<'a> Db<'a> {
         self.now
     }
 
-    /// The limits that values are encoded under.
+    /// The encoding limits in effect.
     #[inline]
     pub fn limits(&self) -> &'a EncodingLimits {
         self.limits
@@ -213,13 +212,13 @@ impl<'a> Db<'a> {
         self.keyspace.key(bytes)
     }
 
-    /// From now on [`Db::take_expired`] tells nothing: nobody wants the names of keys that have ended.
+    /// Stops collecting expired keys for [`Db::take_expired`], for callers that do not need their
+    /// names.
     pub fn forget_expired(&mut self) {
         self.are_expired_noted = false;
     }
 
-    /// Whether keys or fields were removed because their time had come, so that
-    /// [`Db::take_expired`] or [`Db::take_expired_fields`] has something to tell.
+    /// Whether [`Db::take_expired`] or [`Db::take_expired_fields`] would return anything.
     #[inline]
     pub fn has_removed(&self) -> bool {
         let has_any = |rare: &Rare| !(rare.expired.is_empty() && rare.expired_fields.is_empty());
@@ -231,27 +230,27 @@ impl<'a> Db<'a> {
         self.rare.get_or_insert_default()
     }
 
-    /// The keys that were removed because their time had come, in order, since this was last asked.
-    /// They are to be propagated before the operation's own effect.
+    /// Takes the keys removed by expiry since the last call, in order. They must be propagated
+    /// before the operation's own effects.
     #[inline]
     pub fn take_expired(&mut self) -> Vec<(DbIndex, Box<[u8]>)> {
         self.rare.as_mut().map(|rare| std::mem::take(&mut rare.expired)).unwrap_or_default()
     }
 
-    /// The fields that were removed because their time had come, as with [`Db::take_expired`].
+    /// Like [`Db::take_expired`], for hash fields.
     #[inline]
     pub fn take_expired_fields(&mut self) -> Vec<ExpiredFields> {
         self.rare.as_mut().map(|rare| std::mem::take(&mut rare.expired_fields)).unwrap_or_default()
     }
 
-    /// How many times the reading accessors found a key, and did not.
+    /// Keyspace hits and misses of the read accessors.
     #[inline]
     pub fn lookups(&self) -> (u32, u32) {
         (self.hits, self.misses)
     }
 
-    /// Takes back that the last `…_mut` or `…_or_new` is a change: its collection was left as it
-    /// was, so watchers need not know.
+    /// Declares that the collection from the last `…_mut` or `…_or_new` call was not modified, so
+    /// watchers are not notified.
     pub fn unchanged(&mut self) {
         if let Some(lent) = &mut self.lent {
             lent.unchanged = true;
@@ -271,16 +270,16 @@ impl<'a> Db<'a> {
         self.keyspace.slots.table(db, slot).map(|table| unsafe { &*table })
     }
 
-    /// The slot's table in this database, made if there is none.
+    /// The slot's table in this database, created if necessary.
     #[inline]
     fn table_mut(&mut self, db: DbIndex, slot: Slot) -> &'a mut Table<Entry> {
         self.assert_held(slot);
-        // SAFETY: the slot is held for 'a. The reference is exclusive because each method asks for
-        // it once, and lends what it finds no longer than `&mut self`.
+        // SAFETY: the slot is held for 'a. The reference is exclusive because each method obtains
+        // it once, and returned borrows do not outlive `&mut self`.
         unsafe { &mut *self.keyspace.slots.table_or_new(db, slot) }
     }
 
-    /// Puts right what a loan left open: counts and watches.
+    /// Ends the outstanding mutable borrow, if any, and updates counters and watches.
     #[inline]
     fn settle(&mut self) {
         if let Some(lent) = self.lent.take() {
@@ -289,8 +288,8 @@ impl<'a> Db<'a> {
     }
 
     fn settle_loan(&self, lent: &Lent) {
-        // SAFETY: an entry is only moved or dropped by methods that settle first, and the slot is
-        // held for as long as this view.
+        // SAFETY: every method that moves or drops an entry calls `end_borrow` first, and the slot
+        // is held for this view's lifetime.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(lent.raw) };
         self.count_bytes(lent.db, lent.memory_before, view.memory());
         let expiry = view.field_expiry();

@@ -1,4 +1,4 @@
-//! Reading.
+//! Read accessors.
 
 use slotward_json::Document;
 use slotward_sketch::SketchType;
@@ -15,13 +15,13 @@ use crate::table::Thin;
 use crate::value::{Kind, ObjectInfo, Str, ValueRef, WrongType};
 
 impl Db<'_> {
-    /// The key's entry as it is, expired or not.
+    /// The key's stored entry, even if expired.
     #[inline]
     fn stored(&self, key: &Key<'_>) -> Option<EntryView<'_>> {
         self.table_at(self.index, key.slot)?.find(key.hash, key.bytes)
     }
 
-    /// The number of the key's entry, unless it has expired and the policy hides that.
+    /// Returns the key's raw entry pointer, after applying the expiry policy.
     #[inline]
     pub(super) fn live(&mut self, key: &Key<'_>) -> Option<u64> {
         self.settle();
@@ -37,7 +37,8 @@ impl Db<'_> {
         }
     }
 
-    /// A hash with fields whose time has come was met. What is left of it, if anything.
+    /// Applies the expiry policy to a hash with expired fields. Returns its entry if any field
+    /// remains visible.
     #[cold]
     fn meet_due_fields(&mut self, key: &Key<'_>, raw: u64) -> Option<u64> {
         match self.policy {
@@ -55,8 +56,8 @@ impl Db<'_> {
         }
     }
 
-    /// Where due fields are hidden: prepares a copy of the hash at the key without them. True if it is
-    /// that one which is to be lent, as a whole.
+    /// Under `Hide`, prepares a copy of the key's hash without its expired fields. Returns `true`
+    /// if the caller must use that copy.
     fn hides_fields(&mut self, key: &Key<'_>) -> bool {
         if self.policy != ExpiryPolicy::Hide || self.live(key).is_none() {
             return false;
@@ -75,12 +76,12 @@ impl Db<'_> {
         hides
     }
 
-    /// What [`Db::hides_fields`] has prepared.
+    /// The copy made by [`Db::prepare_filtered_hash`].
     fn shown(&self) -> Option<&Hash> {
         self.rare.as_ref()?.shown.as_deref()
     }
 
-    /// An expired key was met. True if it counts as present.
+    /// Applies the expiry policy to an expired key. Returns `true` if it counts as present.
     #[cold]
     fn meet_expired(&mut self, key: &Key<'_>) -> bool {
         match self.policy {
@@ -93,7 +94,7 @@ impl Db<'_> {
         }
     }
 
-    /// The live entry's number, counted as looked up.
+    /// Like `live`, but counts a hit or a miss.
     #[inline]
     pub(super) fn looked_up(&mut self, key: &Key<'_>) -> Option<u64> {
         let found = self.live(key);
@@ -106,27 +107,27 @@ impl Db<'_> {
         found
     }
 
-    /// The live entry, noted as used.
+    /// Looks up the live entry and records the access.
     #[inline]
     fn used(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
         let raw = self.looked_up(key)?;
-        // SAFETY: the entry is live, and lent no longer than `&mut self`.
+        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         let view = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.read(view.access()));
         Some(view)
     }
 
-    /// Whether the key exists. Counts as a use of it.
+    /// Whether the key exists. Updates its LRU/LFU metadata.
     pub fn touch(&mut self, key: &Key<'_>) -> bool {
         self.used(key).is_some()
     }
 
-    /// Whether the key exists. Does not count as a use of it.
+    /// Whether the key exists. Does not touch it.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
         self.looked_up(key).is_some()
     }
 
-    /// What the key holds, if it exists. Does not count as a use of it, nor as a look.
+    /// The key's type, if it exists. Does not touch it or count a hit or miss.
     pub fn kind(&mut self, key: &Key<'_>) -> Option<Kind> {
         self.live(key)?;
         self.stored(key).map(|view| view.value().kind())
@@ -141,7 +142,7 @@ impl Db<'_> {
         self.used(key).map(EntryView::value)
     }
 
-    /// The value of the key, whatever its type. Does not count as a use of it.
+    /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
         let hides_fields = self.hides_fields(key);
         self.looked_up(key)?;
@@ -153,7 +154,7 @@ impl Db<'_> {
 
     /// The values of several keys at once, which may repeat.
     pub fn values(&mut self, keys: &[Key<'_>]) -> Vec<Option<ValueRef<'_>>> {
-        // Expired keys go first: nothing may change while values are lent.
+        // Remove expired keys first: nothing may change while values are borrowed.
         let live: Vec<bool> = keys.iter().map(|key| self.used(key).is_some()).collect();
         let lent = keys.iter().zip(live);
         lent.map(|(key, live)| if live { self.stored(key).map(EntryView::value) } else { None })
@@ -175,7 +176,7 @@ impl Db<'_> {
 
     fn collection<C: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&C>, WrongType> {
         let Some(raw) = self.looked_up(key) else { return Ok(None) };
-        // SAFETY: the entry is live, and lent no longer than `&mut self`.
+        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         unsafe {
             let view = <Entry as Thin>::view(raw);
             Entry::touch(view, self.clock.read(view.access()));
@@ -265,13 +266,14 @@ impl Db<'_> {
         Ok(self.collection::<Own<Suggestions>>(key)?.map(|own| &own.0))
     }
 
-    /// The time series at the key, if it holds one. Does not count as a use of it, nor as a look.
+    /// The time series at the key, if any. Does not touch the key or count a hit or miss.
     pub fn peek_series(&mut self, key: &Key<'_>) -> Option<&Series> {
         self.live(key)?;
         self.series_again(key)
     }
 
-    /// The time series that this call has found at the key before. It can be held beside others.
+    /// Returns a time series that this operation has already looked up. Takes `&self`, so several
+    /// can be borrowed at once.
     pub fn series_again(&self, key: &Key<'_>) -> Option<&Series> {
         self.stored(key)?.series()
     }
@@ -284,13 +286,13 @@ impl Db<'_> {
         Ok(self.collection::<Own<Series>>(key)?.map(|own| &own.0))
     }
 
-    /// When the key ends: `None` if there is no such key, `Some(None)` if it does not end.
+    /// The key's expiry time: `None` if the key does not exist, `Some(None)` if it has no TTL.
     pub fn expires_at(&mut self, key: &Key<'_>) -> Option<Option<UnixMillis>> {
         self.looked_up(key)?;
         self.stored(key).map(EntryView::expires_at)
     }
 
-    /// What is known about the object at the key. Does not count as a use of it.
+    /// Metadata of the key's value. Does not touch the key.
     pub fn object_info(&mut self, key: &Key<'_>) -> Option<ObjectInfo> {
         self.live(key)?;
         let view = self.stored(key)?;

@@ -1,4 +1,4 @@
-//! Keys drawn from a slot, for those who choose which to evict.
+//! Key sampling for eviction.
 
 use slotward_types::{Slot, UnixMillis};
 
@@ -6,26 +6,25 @@ use super::Db;
 use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::table::{Thin, home_of};
 
-/// Homes looked at in search of keys that expire, before the slot is given up.
+/// Maximum number of homes searched for eligible keys in one slot.
 const HOMES_MAX: usize = 128;
 
-/// A key that was drawn.
+/// A sampled key.
 #[derive(Debug, Clone, Copy)]
 pub struct Sampled<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Seconds since its last use, or last change, as the rule in force has it.
+    /// Seconds since the last access or modification, depending on the access rule.
     pub idle_seconds: u32,
-    /// Its counter of uses, if the rule in force counts.
+    /// The LFU counter, if LFU is in effect.
     pub count: u8,
-    /// When it ends, if it does.
+    /// The expiry time, if any.
     pub expires_at: Option<UnixMillis>,
 }
 
 impl Db<'_> {
-    /// Shows up to `wanted` keys of the slot that stand together at a place which the random number
-    /// chooses; with `volatile`, only such as have an expiry. Returns how many. Due keys are shown
-    /// too.
+    /// Visits up to `limit` adjacent keys of the slot, starting at a position selected by `random`,
+    /// and returns their count. With `volatile`, only keys with a TTL. Includes expired keys.
     pub fn sample(
         &mut self,
         slot: Slot,
@@ -45,7 +44,7 @@ impl Db<'_> {
             let home = (first + step) % homes;
             let eligible = |raw: &u64| !volatile || raw & VOLATILE != 0;
             let count = table.raws(home).filter(eligible).count();
-            // Not always the first of a chain.
+            // Avoid a bias towards the head of the chain.
             let skipped = if step == 0 { (random >> 32) as usize % count.max(1) } else { 0 };
             for raw in table.raws(home).filter(eligible).skip(skipped) {
                 // SAFETY: the entry is in a table whose slot is held.

@@ -1,4 +1,4 @@
-//! A whole slot: scans, random keys.
+//! Per-slot operations: scans and random keys.
 
 use slotward_types::Slot;
 
@@ -9,12 +9,12 @@ use crate::table::mix;
 use crate::value::EntryRef;
 
 impl Db<'_> {
-    /// How many keys of this database are in the slot, expired ones included.
+    /// Number of this database's keys in the slot, including expired ones.
     pub fn slot_len(&self, slot: Slot) -> usize {
         self.table_at(self.index, slot).map_or(0, |table| table.len())
     }
 
-    /// Bytes of the table that leads to this database's keys in the slot.
+    /// Memory used by the slot's hash table in this database, excluding entries.
     pub fn table_bytes(&self, slot: Slot) -> usize {
         self.table_at(self.index, slot).map_or(0, |table| table.heap_bytes())
     }
@@ -25,9 +25,9 @@ impl Db<'_> {
             || !entry.is_due(self.now) && !entry.hash().is_some_and(is_over)
     }
 
-    /// Visits the entries of the home group that the cursor names (0 to begin) and returns the next
-    /// cursor, 0 when the slot is done. Entries present throughout a scan are visited at least
-    /// once, however the table grows and shrinks meanwhile. Expired keys are not shown, nor removed.
+    /// Visits the home group at `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Entries present throughout a scan are visited at least once, even if the table resizes.
+    /// Expired keys are skipped but not removed.
     pub fn scan_slot(
         &mut self,
         slot: Slot,
@@ -43,8 +43,8 @@ impl Db<'_> {
         })
     }
 
-    /// Bytes of this database in the slot, from where the cursor stands (0 to begin) over about `budget`
-    /// entries, and the next cursor, 0 when the slot is done.
+    /// Sums the memory of about `budget` entries from `cursor` (0 to start). Returns the bytes and
+    /// the next cursor, which is 0 when done.
     pub fn measure_slot(&mut self, slot: Slot, mut cursor: u64, budget: usize) -> (usize, u64) {
         self.settle();
         let Some(table) = self.table_at(self.index, slot) else { return (0, 0) };
@@ -60,8 +60,8 @@ impl Db<'_> {
         }
     }
 
-    /// The key of most bytes among about `budget` of the slot, from where the cursor stands (0 to begin), if it has
-    /// more than `least`; and the next cursor, 0 when the slot is done.
+    /// Scans about `budget` entries from `cursor` (0 to start). Returns the largest key above
+    /// `threshold` bytes, if any, and the next cursor, which is 0 when done.
     pub fn largest_in_slot(
         &mut self,
         slot: Slot,
@@ -86,9 +86,9 @@ impl Db<'_> {
         }
     }
 
-    /// Some entry of the slot, chosen by the random number. `None` if the slot shows none.
+    /// Returns an entry selected by `random`, or `None` if the slot has no visible keys.
     pub fn random_in_slot(&mut self, slot: Slot, random: u64) -> Option<EntryRef<'_>> {
-        /// Draws before the first best is taken: only a slot of mostly expired keys needs more.
+        /// Random samples to try before a linear scan, which only a mostly expired slot needs.
         const DRAWS: u64 = 32;
         self.settle();
         let table = self.table_at(self.index, slot)?;

@@ -1,4 +1,4 @@
-//! The view: reading, writing, expiry, accounting, watches.
+//! Tests for `Db`: reads, writes, expiry, accounting and watches.
 
 use proptest::prelude::*;
 use slotward_json::Document;
@@ -9,7 +9,7 @@ use super::*;
 use crate::value::{Str, Value, WrongType};
 use crate::{DbSet, Encoding, StrBuf, Watch};
 
-/// A keyspace with a way to act on one key at a time.
+/// A test keyspace with single-key helpers.
 pub(super) struct World {
     pub(super) keyspace: Keyspace,
     limits: EncodingLimits,
@@ -62,7 +62,7 @@ impl World {
         self.keyspace.memory_used()
     }
 
-    /// The slots that seem to hold something whose time has come by then.
+    /// The slots that may have expired keys or fields at `now`.
     pub(super) fn due(&self, now: i64) -> Vec<Slot> {
         Slot::all().filter(|slot| self.keyspace.is_due(*slot, UnixMillis(now))).collect()
     }
@@ -502,7 +502,7 @@ fn due_keys_are_found_by_slot_in_all_databases() {
     world.now = UnixMillis(2_000_050);
     let mut removed = 0;
     world.with("{tag}", |db, _| {
-        // A few at a time; keys set meanwhile are not forgotten.
+        // Expire in small batches; keys set in between must still be found.
         removed += db.expire_due(slot, 10);
         assert!(removed < 50);
         db.set_string(&db.key(b"{tag}later"), b"v", SetExpiry::At(UnixMillis(2_000_040)));
@@ -531,7 +531,7 @@ fn a_slot_that_is_not_held_is_not_touched() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 32 }))]
 
-    /// Whatever happens, the counts are those of what is there.
+    /// The counters match the contents after any sequence of operations.
     #[test]
     fn counts_are_exact(steps in prop::collection::vec((0..40u8, 0..7u8, 0..2000usize), 1..300)) {
         let world = World::new();
@@ -640,7 +640,7 @@ fn ended_fields_are_looked_for() {
     with_fields(&world, "{t}1", &[("a", Some(now + 5)), ("b", Some(now + 500)), ("c", None)]);
     with_fields(&world, "{t}2", &[("a", Some(now + 7))]);
     with_fields(&world, "{t}3", &[("a", Some(now + 9))]);
-    // What becomes of them since must be known too.
+    // Later changes must be tracked too.
     world.with("{t}3", |db, key| db.hash_mut(key).unwrap().unwrap().set_field_expiry(b"a", None));
     let slot = world.keyspace.key(b"{t}1").slot;
     let expire = |world: &World| {
@@ -663,7 +663,7 @@ fn ended_fields_are_looked_for() {
     assert_eq!(expire(&world), 1, "wherever it is by now");
 }
 
-/// Watches of `k` in databases 0 and 1, by the number of the database.
+/// Watches on `k`, indexed by database (0 and 1).
 fn watches_of_k(world: &World) -> [Watch; 2] {
     let key = world.keyspace.key(b"k");
     let guard = world.keyspace.try_lock(key.slot).unwrap();
@@ -676,7 +676,7 @@ fn a_swap_changes_what_is_not_over_on_both_sides() {
     let rows = [
         ("nothing and nothing", [None, None], [false, false]),
         ("it comes to 0 and goes from 1", [None, Some(SetExpiry::Clear)], [true, true]),
-        // Seen from 1 it was there when the watch began.
+        // In database 1, the key existed when the watch began.
         ("one that is over comes to 0", [None, Some(over)], [false, true]),
         ("both have one", [Some(over), Some(SetExpiry::Clear)], [true, true]),
     ];

@@ -1,4 +1,5 @@
-//! Writing: every change captures the group for running snapshots, marks watches, counts.
+//! Write accessors. Every write captures its group for running snapshots, marks watches and updates
+//! counters.
 
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
@@ -19,39 +20,39 @@ use crate::listen::Noted;
 use crate::table::{Home, Place, Table, Thin};
 use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
 
-/// Values of more elements are left to [`crate::Keyspace::take_to_free`].
+/// Values with at least this many elements are freed lazily, via [`crate::Keyspace::take_to_free`].
 const LAZY_FREE_MIN: usize = 1024;
 
 impl<'a> Db<'a> {
     // --- strings
 
-    /// Sets the key to a string, whatever it held. Canonical integers are kept as such.
+    /// Sets the key to a string, replacing any value. Canonical integers are stored in binary form.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: SetExpiry) {
         self.put(key, Payload::string(value), expiry);
     }
 
-    /// Sets the key to an integer, whatever it held.
+    /// Sets the key to an integer, replacing any value.
     #[inline]
     pub fn set_integer(&mut self, key: &Key<'_>, value: i64, expiry: SetExpiry) {
         self.put(key, Payload::Int(value), expiry);
     }
 
-    /// Sets the key to a string that was computed as bytes: its encoding is told as `raw`, and it is
-    /// never kept as an integer.
+    /// Sets the key to computed bytes. The encoding is reported as `raw`, and the value is never
+    /// stored as an integer.
     pub fn set_raw_string(&mut self, key: &Key<'_>, value: Vec<u8>, expiry: SetExpiry) {
         self.put(key, Payload::Edited(value), expiry);
     }
 
-    /// Sets the key to a string that was computed as a text: its encoding is told as that of a text,
-    /// also if it is kept as an integer.
+    /// Sets the key to computed text. A string encoding is reported even if the value is stored as
+    /// an integer.
     pub fn set_text(&mut self, key: &Key<'_>, value: &[u8], expiry: SetExpiry) {
         let payload = parse_int(value).map_or(Payload::Bytes(value), Payload::IntText);
         self.put(key, payload, expiry);
     }
 
-    /// Whether the key holds a string of which [`Db::set_raw_string`], [`Db::set_text`] or an edit
-    /// says how its encoding is told. It does not go with the value when that is taken or copied.
+    /// Whether the string's reported encoding was overridden by [`Db::set_raw_string`],
+    /// [`Db::set_text`] or an edit. The flag is lost when the value is taken or copied.
     pub fn has_odd_form(&mut self, key: &Key<'_>) -> bool {
         self.live(key).is_some_and(|raw| {
             // SAFETY: the entry is live; the view is not kept.
@@ -59,7 +60,7 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// Says that again of a string that was just put at the key.
+    /// Restores the encoding override on a string that was just stored at the key.
     pub fn set_odd_form(&mut self, key: &Key<'_>) {
         if let Some(raw) = self.live(key) {
             // SAFETY: the entry is live; the view is not kept.
@@ -67,11 +68,11 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Lets `change` make another integer of the string at the key, of 0 if there is none. Keeps the
-    /// expiry. Counts as a look.
+    /// Replaces the string at the key (0 if missing) with the integer that `change` returns. Keeps
+    /// the TTL and counts a hit or miss.
     ///
     /// # Errors
-    /// When the key holds another type, or what `change` returns; then nothing is changed.
+    /// If the key holds another type or `change` fails. The value is then unchanged.
     #[inline]
     pub fn update_integer<E: From<WrongType>>(
         &mut self,
@@ -120,7 +121,7 @@ impl<'a> Db<'a> {
         };
         let place = self.place_to_change(key).expect("the key is live");
         let before = place.view().memory();
-        // SAFETY: the entry is live and lent to us alone; it is not dropped here.
+        // SAFETY: the entry is live and exclusively borrowed; it is not dropped here.
         let mut entry = ManuallyDrop::new(unsafe { Entry::from_raw(place.raw()) });
         let Some(buffer) = entry.buffer_mut() else {
             let mut bytes = old.to_vec();
@@ -136,12 +137,12 @@ impl<'a> Db<'a> {
 
     // --- any type
 
-    /// Sets the key to a value, whatever it held.
+    /// Sets the key, replacing any value.
     pub fn insert(&mut self, key: &Key<'_>, value: Value, expires_at: Option<UnixMillis>) {
         self.put(key, Payload::from(value), expires_at.map_or(SetExpiry::Clear, SetExpiry::At));
     }
 
-    /// Removes the key. False if there was none.
+    /// Removes the key. Returns whether it existed.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
         if self.live(key).is_none() {
             return false;
@@ -151,14 +152,13 @@ impl<'a> Db<'a> {
         true
     }
 
-    /// Removes the key and hands over what it held and when it would have ended.
+    /// Removes the key and returns its value and expiry time.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Value, Option<UnixMillis>)> {
         self.live(key)?;
         self.take_entry(self.index, key).map(Entry::into_value)
     }
 
-    /// Notes how long the key has been idle, or how often it was used: of these what the rule in
-    /// force keeps. For values that come from elsewhere.
+    /// Sets an imported key's idle time or LFU counter, whichever the current access rule tracks.
     pub fn restore_access(&mut self, key: &Key<'_>, idle_seconds: Option<u32>, count: Option<u8>) {
         if let Some(raw) = self.live(key) {
             // SAFETY: the entry is live; the view is not kept.
@@ -167,8 +167,8 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Sets when the key ends, or that it does not. False if there is no such key. A time that has
-    /// passed is for the caller to turn into [`Db::remove`].
+    /// Sets or clears the key's expiry time. Returns `false` if the key does not exist. For a time
+    /// in the past, the caller should use [`Db::remove`] instead.
     pub fn set_expires_at(&mut self, key: &Key<'_>, at: Option<UnixMillis>) -> bool {
         if self.live(key).is_none() {
             return false;
@@ -183,7 +183,7 @@ impl<'a> Db<'a> {
 
     // --- collections
 
-    /// The list at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's list. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -191,7 +191,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The hash at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's hash. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -199,7 +199,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The set at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's set. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -207,8 +207,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The sorted set at the key, to change it. Say [`Db::unchanged`] if it was not changed after
-    /// all.
+    /// Mutably borrows the key's sorted set. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -216,7 +215,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The stream at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's stream. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -224,7 +223,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The vector set at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's vector set. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -232,8 +231,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The sketch of this kind at the key, to change it. Say [`Db::unchanged`] if it was not changed after
-    /// all.
+    /// Mutably borrows the key's sketch. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -244,7 +242,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The JSON document at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's JSON document. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -252,7 +250,7 @@ impl<'a> Db<'a> {
         Ok(self.lend::<Own<Document>>(key)?.map(|own| &mut own.0))
     }
 
-    /// The suggestions at the key, to change them. Say [`Db::unchanged`] if they were not changed after all.
+    /// Mutably borrows the key's suggestions. Call [`Db::unchanged`] if they are not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -263,8 +261,8 @@ impl<'a> Db<'a> {
         Ok(self.lend::<Own<Suggestions>>(key)?.map(|own| &mut own.0))
     }
 
-    /// The time series at the key, to change all but its labels. Say [`Db::unchanged`] if it was not changed
-    /// after all.
+    /// Mutably borrows the key's time series, whose labels must not be changed. Call
+    /// [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -272,12 +270,13 @@ impl<'a> Db<'a> {
         Ok(self.lend::<Own<Series>>(key)?.map(|own| &mut own.0))
     }
 
-    /// A compaction rule leads from a slot that is held into another: see [`crate::Keyspace::has_far_rules`].
+    /// Records that a compaction rule crosses from a held slot to another: see
+    /// [`crate::Keyspace::has_cross_slot_rules`].
     pub fn note_far_rule(&mut self) {
         self.keyspace.series.note_far_rule();
     }
 
-    /// Gives the time series at the key other labels. False if there is none.
+    /// Replaces the labels of the key's time series. Returns `false` if the key does not exist.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -294,7 +293,7 @@ impl<'a> Db<'a> {
         Ok(true)
     }
 
-    /// The stream at the key, made if there is none.
+    /// The stream at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -302,7 +301,7 @@ impl<'a> Db<'a> {
         self.lend_or_new(key)
     }
 
-    /// The array at the key, to change it. Say [`Db::unchanged`] if it was not changed after all.
+    /// Mutably borrows the key's array. Call [`Db::unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -310,7 +309,7 @@ impl<'a> Db<'a> {
         self.lend(key)
     }
 
-    /// The array at the key, made if there is none.
+    /// The array at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -318,7 +317,7 @@ impl<'a> Db<'a> {
         self.lend_or_new(key)
     }
 
-    /// The list at the key, made if there is none.
+    /// The list at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -326,7 +325,7 @@ impl<'a> Db<'a> {
         self.lend_or_new(key)
     }
 
-    /// The hash at the key, made if there is none.
+    /// The hash at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -334,7 +333,7 @@ impl<'a> Db<'a> {
         self.lend_or_new(key)
     }
 
-    /// The set at the key, made if there is none.
+    /// The set at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -342,7 +341,7 @@ impl<'a> Db<'a> {
         self.lend_or_new(key)
     }
 
-    /// The sorted set at the key, made if there is none.
+    /// The sorted set at the key, created if missing.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -366,11 +365,11 @@ impl<'a> Db<'a> {
             // An empty stream keeps its ids and groups: it stays until it is deleted.
             ValueRef::Stream(_) => false,
             ValueRef::VectorSet(set) => set.is_empty(),
-            // Its shape was asked for.
+            // An empty sketch keeps its configured parameters.
             ValueRef::Sketch(_) => false,
             // `{}` and `[]` are documents as well.
             ValueRef::Json(_) => false,
-            // Nor does one go that has settings and labels.
+            // An empty series keeps its settings and labels.
             ValueRef::Series(_) => false,
             ValueRef::Suggestions(texts) => texts.is_empty(),
         };
@@ -380,20 +379,20 @@ impl<'a> Db<'a> {
         empty
     }
 
-    /// Lends the collection at the key for a change.
+    /// Mutably borrows the key's collection.
     fn lend<C: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&mut C>, WrongType> {
         let Some(raw) = self.live(key) else { return Ok(None) };
         self.lend_raw(key, raw).map(Some)
     }
 
-    /// The same for an entry that has been found.
+    /// Like `collection_mut`, for an entry that was already looked up.
     pub(super) fn lend_raw<C: Collection>(
         &mut self,
         key: &Key<'_>,
         raw: u64,
     ) -> Result<&mut C, WrongType> {
-        // SAFETY: the entry is live, and lent no longer than `&mut self`: nothing else gets at it
-        // meanwhile.
+        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`, so access is
+        // exclusive.
         let mut collection: NonNull<C> = unsafe { collection_at(raw) }.ok_or(WrongType)?;
         self.capture_key(key);
         // SAFETY: the entry is live; the view is not kept.
@@ -423,9 +422,9 @@ impl<'a> Db<'a> {
         self.lend_raw(key, raw)
     }
 
-    // --- what all of these come down to
+    // --- write primitives
 
-    /// The key's place, after its home was captured for running snapshots.
+    /// Captures the key's home for running snapshots, then looks up its entry.
     #[inline]
     fn place_to_change(&mut self, key: &Key<'_>) -> Option<Place<'a, Entry>> {
         self.capture_key(key);
@@ -454,7 +453,7 @@ impl<'a> Db<'a> {
         self.keyspace.snapshots.capture(|| self.keyspace.slots.content(db), table, home);
     }
 
-    /// Sets the key to a payload, whatever it held.
+    /// Sets the key to a payload, replacing any value.
     #[inline]
     fn put(&mut self, key: &Key<'_>, payload: Payload<'_>, expiry: SetExpiry) {
         self.settle();
@@ -482,14 +481,14 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// An entry was changed where it is, which takes as much memory as before and ends as before.
+    /// Records an in-place write that changed neither the memory usage nor the TTL.
     #[inline]
     fn note_written(&self, key: &Key<'_>, view: EntryView<'_>) {
         Entry::touch(view, self.clock.written(view.access()));
         self.keyspace.watches.changed(key.slot, self.index, key.bytes, self.actor);
     }
 
-    /// Puts a payload in the place of another. The home has been captured.
+    /// Replaces an entry's payload. Its home must already be captured.
     #[inline]
     fn overwrite(
         &mut self,
@@ -549,7 +548,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Adds a key that is not there.
+    /// Inserts a key that does not exist.
     fn add(&mut self, key: &Key<'_>, payload: Payload<'_>, at: Option<UnixMillis>) {
         let index = self.index;
         let table = self.table_mut(index, key.slot);
@@ -580,13 +579,13 @@ impl<'a> Db<'a> {
         self.noted(Noted::Added, key);
     }
 
-    /// Takes a key's entry out, expired or not.
+    /// Removes and returns a key's entry, even if expired.
     pub(super) fn take_entry(&mut self, db: DbIndex, key: &Key<'_>) -> Option<Entry> {
         self.settle();
         self.take_found(db, key.slot, key.hash, |table| table.place(key.hash, key.bytes))
     }
 
-    /// Takes the entry out that is found in the home of this hash.
+    /// Removes and returns the entry that `find` locates in the home of `hash`.
     pub(super) fn take_found(
         &mut self,
         db: DbIndex,
@@ -614,10 +613,10 @@ impl<'a> Db<'a> {
         Some(entry)
     }
 
-    /// Merges homes as a removal makes it due.
+    /// Merges homes as needed after a removal.
     fn shrink(&self, db: DbIndex, slot: Slot, table: &mut Table<Entry>) {
         while let Some((into, last)) = table.merge_due() {
-            // Two homes that are to be one must not differ in who has got their entries.
+            // Homes can only be merged if the same snapshots have captured both.
             if table.stamp(into) != table.stamp(last) {
                 self.capture(db, table, into);
                 self.capture(db, table, last);
@@ -633,11 +632,12 @@ impl<'a> Db<'a> {
         self.keyspace.slots.reshaped(db, slot, table);
     }
 
-    /// Drops an entry, or leaves what would take long to somebody who has time.
+    /// Drops an entry, or queues it for lazy freeing if that would be slow.
     pub(super) fn discard(&self, entry: Entry) {
         let elements = match entry.view().value() {
             ValueRef::String(Str::Int(_) | Str::Bytes(_)) => return,
-            // Large chunks, each freed in a moment. They are wanted again at once when a long list is replaced.
+            // Chunks are large and cheap to free, and replacing a long list reuses the memory
+            // immediately.
             ValueRef::List(list) => list.chunk_count() / 4,
             ValueRef::Hash(hash) => hash.len(),
             ValueRef::Set(set) => set.len(),
@@ -669,7 +669,7 @@ impl<'a> Db<'a> {
     }
 }
 
-/// The expiry that a key gets which was not there before.
+/// The expiry time of a newly created key.
 fn after_absence(expiry: SetExpiry) -> Option<UnixMillis> {
     match expiry {
         SetExpiry::Clear | SetExpiry::Keep => None,

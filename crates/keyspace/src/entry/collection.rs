@@ -1,4 +1,4 @@
-//! Collections in an entry: how to get at each kind in place.
+//! Typed in-place access to the collection in an entry.
 
 use std::ptr::NonNull;
 
@@ -13,25 +13,26 @@ use super::{
 };
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 
-/// A collection that an entry may hold: how to get at it in place.
+/// A collection type that can be stored in an entry and accessed in place.
 pub(crate) trait Collection: Sized {
-    /// The code of the entries that may hold it.
+    /// The entry kind code for this type.
     const CODE: u8;
 
-    /// As a payload.
+    /// Converts to an entry payload.
     fn payload(self) -> Payload<'static>;
 
-    /// Where it is, given where its payload is. `None` if what is there is another kind after all.
+    /// Returns a pointer to the collection, or `None` if the payload is another type with the same
+    /// code.
     ///
     /// # Safety
     /// `payload` points to the payload of a live entry with this code.
     unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>>;
 
-    /// An empty one.
+    /// Creates an empty collection.
     fn empty() -> Self;
 }
 
-/// A collection that is its own payload.
+/// Implements `Collection` for a type stored inline in the entry.
 macro_rules! by_value {
     ($name:ident, $kind:ident, $code:ident) => {
         impl Collection for $name {
@@ -88,12 +89,12 @@ impl Collection for VectorSet {
     }
 
     fn empty() -> Self {
-        unreachable!("a vector set is made by whoever knows its shape")
+        unreachable!("a vector set cannot be created without a shape")
     }
 }
 
-/// A type of another crate as a collection: that crate might make it a kind of sketch one day, for all
-/// that the compiler knows.
+/// Newtype for types from other crates. Coherence rules would otherwise reject their impls as
+/// overlapping with the blanket impl for sketches.
 #[repr(transparent)]
 pub(crate) struct Own<T>(pub(crate) T);
 
@@ -109,7 +110,7 @@ impl Collection for Own<Document> {
     }
 
     fn empty() -> Self {
-        unreachable!("a document begins with a value")
+        unreachable!("a document cannot be created without a value")
     }
 }
 
@@ -127,7 +128,7 @@ impl Collection for Own<Series> {
     }
 
     fn empty() -> Self {
-        unreachable!("a time series is made by whoever knows its settings")
+        unreachable!("a time series cannot be created without settings")
     }
 }
 
@@ -149,7 +150,7 @@ impl Collection for Own<Suggestions> {
     }
 }
 
-/// Each kind of sketch: all share one code.
+/// All sketch types share one kind code.
 impl<S: SketchType> Collection for S {
     const CODE: u8 = SKETCH;
 
@@ -158,27 +159,26 @@ impl<S: SketchType> Collection for S {
     }
 
     unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
-        // SAFETY: the payload is a box of a sketch, which nobody else uses meanwhile.
+        // SAFETY: the payload is a boxed sketch, with no other active reference.
         let sketch = unsafe { payload.cast::<NonNull<Sketch>>().read().as_mut() };
         S::of_mut(sketch).map(NonNull::from)
     }
 
     fn empty() -> Self {
-        unreachable!("a sketch is made by whoever knows its shape")
+        unreachable!("a sketch cannot be created without parameters")
     }
 }
 
-/// The collection in a live entry, to read or to change. `None` if it holds another kind.
+/// Returns a pointer to a live entry's collection, or `None` if it has another type.
 ///
 /// # Safety
-/// `raw` is a live entry; whoever changes the collection through what is returned is the only one to
-/// use the entry meanwhile.
+/// `raw` must be a live entry. Mutating through the result requires exclusive access to the entry.
 pub(crate) unsafe fn collection_at<C: Collection>(raw: u64) -> Option<NonNull<C>> {
-    // SAFETY: as the contract says.
+    // SAFETY: guaranteed by the caller.
     let view: EntryView<'_> = unsafe { Entry::view_of(raw) };
     if view.kind_code() != C::CODE {
         return None;
     }
-    // SAFETY: the payload of this kind lies there, within a live allocation.
+    // SAFETY: the offset points to this kind's payload, within a live allocation.
     unsafe { C::place(view.at.add(payload_offset(view.shape()))) }
 }

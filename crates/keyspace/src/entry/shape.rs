@@ -1,4 +1,4 @@
-//! The first byte of an entry, and what follows from it: where things lie, and how large the allocation is.
+//! An entry's shape byte, and the field offsets and allocation size derived from it.
 
 use std::alloc::Layout;
 
@@ -10,8 +10,8 @@ use crate::collections::Array;
 pub(super) const SHAPE_KIND: u8 = 0b1111;
 pub(super) const SHAPE_EXPIRY: u8 = 0b1_0000;
 pub(super) const SHAPE_LONG_KEY: u8 = 0b10_0000;
-/// `OBJECT ENCODING` tells how a string came to be, as in Redis: inline bytes with this mark were
-/// edited (`raw`), an integer with it was computed as a text (`embstr`).
+/// As in Redis, `OBJECT ENCODING` depends on how a string was written. With this flag, inline bytes
+/// report `raw` (they were edited) and an integer reports `embstr` (it was computed as text).
 pub(super) const SHAPE_ODD: u8 = 0b100_0000;
 pub(super) const SHAPE_COMPACT: u8 = 0b1000_0000;
 
@@ -19,7 +19,7 @@ pub(super) const HEADER: usize = 8;
 pub(super) const ALIGN: usize = 8;
 const COMPACT_HEADER: usize = 6;
 const COMPACT_ALIGN: usize = 2;
-/// Up to here the allocator has classes in steps of the alignment.
+/// Up to this size, the allocator's size classes are one alignment unit apart.
 const FINE_BYTES_MAX: usize = 128;
 
 /// Rounds up to the allocator's class: steps of 8 up to 128, then four for each doubling.
@@ -28,7 +28,7 @@ pub(crate) const fn round_up(bytes: usize) -> usize {
     bytes.div_ceil(step) * step
 }
 
-/// Completes a shape of kind, marks and expiry by what the lengths ask for.
+/// Sets the compact and long-key flags according to the lengths.
 #[inline]
 pub(super) fn fit(shape: u8, key_len: usize, inline_len: usize) -> u8 {
     let (shape, compact) = (shape & !SHAPE_COMPACT, shape | SHAPE_COMPACT);
@@ -52,7 +52,7 @@ pub(super) fn layout(shape: u8, key_len: usize, inline_len: usize) -> Layout {
     } else {
         Layout::from_size_align(round_up(bytes), ALIGN)
     };
-    layout.expect("an entry's size is within an address space")
+    layout.expect("entry size fits in isize")
 }
 
 #[inline]

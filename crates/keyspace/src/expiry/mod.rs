@@ -1,12 +1,13 @@
-//! When the keys of one table end: an index of those that end soon, and one time for all others.
+//! Per-table expiry tracking: an index of the keys that expire soon, and a lower bound for the
+//! rest.
 //!
-//! A key that ends within [`NEAR_MS`] is in the index from the start. Of the others only the earliest end is known.
-//! When it has come, a *pass* looks through the table, a few groups at a time, and puts those that end next into
-//! the index: an eighth of the table, so that a key is looked at a few times in its life however long that is, and
-//! keys that live long take next to no memory here. Keys without an end cost nothing.
+//! A key that expires within [`NEAR_MS`] is indexed immediately. For the rest, only the earliest
+//! expiry time is stored. When it passes, an incremental *sweep* of the table indexes the eighth of
+//! the keys that expire next. Each key is thus examined only a few times, whatever its TTL, and
+//! long-lived keys use almost no memory here. Keys without a TTL cost nothing.
 //!
-//! **Invariant:** each key that ends is in the index, or ends no earlier than [`ExpiryIndex::next`] says. It holds
-//! whatever the clock does, since nothing here is relative to it.
+//! **Invariant:** every key with a TTL is either indexed or expires no earlier than
+//! [`ExpiryIndex::next`]. Clock jumps cannot break this, because all times are absolute.
 
 mod queue;
 
@@ -15,37 +16,37 @@ use slotward_types::{UnixMillis, prefetch};
 pub(crate) use self::queue::End;
 use self::queue::Queue;
 
-/// Keys that end within this time are in the index from the start.
+/// Keys that expire within this time are indexed immediately.
 const NEAR_MS: i64 = 10_000;
-/// Of so many keys in the table, a pass puts one into the index...
+/// A sweep indexes one in this many of the table's keys.
 const SHARE: usize = 8;
-/// ...and these besides.
+/// Number of keys that a sweep indexes in addition to that share.
 const SHARE_MIN: usize = 16;
 
-/// Later than all.
+/// Later than any expiry time.
 const NEVER: i64 = i64::MAX;
 
-/// How far a pass has come.
+/// Progress of a table sweep.
 #[derive(Debug, Clone, Copy)]
 struct Pass {
     /// The scan cursor in the table.
     cursor: u32,
-    /// The earliest end of those that it has met and left out of the index.
+    /// Earliest expiry time of the keys left unindexed so far.
     earliest: i64,
 }
 
-/// When the keys of one table end.
+/// Tracks the expiry times of one table's keys.
 #[derive(Debug)]
 pub(crate) struct ExpiryIndex {
-    /// Those that end soon.
+    /// The indexed keys, which expire soon.
     near: Queue,
-    /// None of them ends later than this.
+    /// Upper bound on the expiry times of indexed keys.
     near_until: i64,
-    /// None of the others ends earlier than this.
+    /// Lower bound on the expiry times of unindexed keys.
     far_from: i64,
-    /// Keys that end later than [`NEAR_MS`] from now are not added beyond this length.
+    /// Index size limit for keys that expire more than [`NEAR_MS`] from now.
     near_max: u32,
-    /// How many keys of the table end.
+    /// Number of keys with a TTL.
     keys: u32,
     pass: Option<Pass>,
 }
@@ -64,7 +65,8 @@ impl Default for ExpiryIndex {
 }
 
 impl ExpiryIndex {
-    /// The end of the key with this hash was `was` and is `is`; `None` = it does not end, or is not there.
+    /// Changes the expiry time of the key with this hash from `old` to `new`. `None` means no TTL
+    /// or no key.
     #[inline]
     pub(crate) fn moved(
         &mut self,
@@ -87,12 +89,12 @@ impl ExpiryIndex {
         }
     }
 
-    /// Whether keys of the table end.
+    /// Whether any key has a TTL.
     pub(crate) fn has_keys(&self) -> bool {
         self.keys > 0
     }
 
-    /// Sees to it that the key is not forgotten.
+    /// Tracks a key, either in the index or through the lower bound.
     fn add(&mut self, hash: u64, at: UnixMillis, now: UnixMillis) {
         let soon = now.0.saturating_add(NEAR_MS);
         if at.0 > soon && at.0 > self.near_until {
@@ -105,7 +107,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// Makes the index shorter by the key that ends last, unless that ends soon.
+    /// Drops the key that expires last from the index, unless it expires soon.
     fn drop_last(&mut self, soon: i64) {
         if let Some(last) = self.near.last().filter(|last| last.at().0 > soon) {
             self.near.remove(last);
@@ -122,19 +124,19 @@ impl ExpiryIndex {
         *earliest = at.0.min(*earliest);
     }
 
-    /// No key ends earlier; `None` if none ends.
+    /// Lower bound on the next expiry time; `None` if no key has a TTL.
     pub(crate) fn next(&self) -> Option<UnixMillis> {
         let near = self.near.first().map_or(NEVER, |end| end.at().0);
         (self.keys > 0).then(|| UnixMillis(near.min(self.far_from)))
     }
 
-    /// Asks the processor to fetch the index.
+    /// Prefetches the index.
     pub(crate) fn prefetch(&self) {
         prefetch((&raw const *self).cast());
         prefetch((&raw const self.pass).cast());
     }
 
-    /// Asks the processor to fetch its first end.
+    /// Prefetches the earliest deadline.
     pub(crate) fn prefetch_first(&self) {
         if let Queue::Few(few) = &self.near
             && let Some(first) = few.front()
@@ -143,32 +145,32 @@ impl ExpiryIndex {
         }
     }
 
-    /// The first end of the index.
+    /// The earliest indexed deadline.
     pub(crate) fn first(&self) -> Option<End> {
         self.near.first()
     }
 
-    /// A key of the index whose time has come.
+    /// The earliest indexed deadline, if it has passed.
     #[inline]
     pub(crate) fn first_due(&self, now: UnixMillis) -> Option<End> {
         self.near.first().filter(|end| now > end.at())
     }
 
-    /// All of them, the first first.
+    /// All indexed deadlines that have passed, earliest first.
     pub(crate) fn due(&self, now: UnixMillis) -> impl Iterator<Item = End> {
         self.near.iter().take_while(move |end| now > end.at())
     }
 
-    /// Forgets an end that is no key's.
+    /// Removes a stale deadline that matches no key.
     pub(crate) fn forget(&mut self, end: End) {
         self.near.remove(end);
     }
 
-    /// Where the pass has to go on, if there is to be one; `len` is the table's.
+    /// Returns the sweep's cursor, starting a sweep if one is due. `len` is the table's key count.
     pub(crate) fn pass_cursor(&mut self, now: UnixMillis, len: usize) -> Option<u32> {
         if self.pass.is_none() && now.0 > self.far_from {
             self.pass = Some(Pass { cursor: 0, earliest: NEVER });
-            // All may come in; those that end last go out again when there are too many.
+            // Admit all keys; the latest to expire are dropped again when the index is full.
             self.near_until = NEVER;
             let max = self.near.len() + len / SHARE + SHARE_MIN;
             self.near_max = u32::try_from(max).unwrap_or(u32::MAX);
@@ -176,12 +178,13 @@ impl ExpiryIndex {
         self.pass.map(|pass| pass.cursor)
     }
 
-    /// The pass has met a key whose time has not come.
+    /// Tracks an unexpired key found by the sweep.
     pub(crate) fn met(&mut self, hash: u64, at: UnixMillis, now: UnixMillis) {
         self.add(hash, End::time(at), now);
     }
 
-    /// Whether the pass has a use for the hash of a key that ends then. If not, the key is noted.
+    /// If a key expires too late to be indexed, updates the lower bound and returns `true`, so the
+    /// sweep need not hash it.
     pub(crate) fn passes_by(&mut self, at: UnixMillis, now: UnixMillis) -> bool {
         let at = End::time(at);
         let is_far = at.0 > self.near_until && at.0 > now.0.saturating_add(NEAR_MS);
@@ -191,7 +194,7 @@ impl ExpiryIndex {
         is_far
     }
 
-    /// The pass goes on at this cursor, which is 0 at its end.
+    /// Advances the sweep to `cursor`; 0 completes it.
     pub(crate) fn passed(&mut self, cursor: u32) {
         let Some(pass) = &mut self.pass else { return };
         pass.cursor = cursor;
@@ -213,7 +216,7 @@ mod tests {
         crate::hash::hash_bytes(1, &key.to_le_bytes())
     }
 
-    /// An index with keys that end at these times.
+    /// Builds an index of keys with these expiry times.
     fn with_ends(ends: &[i64]) -> ExpiryIndex {
         let mut index = ExpiryIndex::default();
         for (key, at) in (0..).zip(ends) {
@@ -222,7 +225,7 @@ mod tests {
         index
     }
 
-    /// A pass through keys that end at these times.
+    /// Sweeps keys with these expiry times.
     fn pass(index: &mut ExpiryIndex, ends: &[i64], now: UnixMillis) {
         assert_eq!(index.pass_cursor(now, ends.len()), Some(0));
         for (key, at) in (0..).zip(ends).filter(|(_, at)| **at >= now.0) {

@@ -1,15 +1,15 @@
-//! Ends of keys in the order of time: in one piece while there are few, in a tree when there are many, so that
-//! no change takes long.
+//! A time-ordered queue of key deadlines: a deque while small and a B-tree when large, so that
+//! every update is fast.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
 use slotward_types::UnixMillis;
 
-/// The time at which a key ends, and bits of its hash which say where it is in its table: 44 bits, then the tag
-/// and the lowest bits.
+/// A key's expiry time (44 bits), followed by the tag and low bits of its hash, which locate it in
+/// its table.
 ///
-/// In parts of 32 bits, the highest first, so that it takes 12 bytes.
+/// Stored as three `u32`s, most significant first, so that it takes 12 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct End([u32; 3]);
 
@@ -33,7 +33,7 @@ const TAG_BITS: u32 = 8;
 const LOW_BITS: u32 = 96 - TIME_BITS - TAG_BITS;
 
 impl End {
-    /// The time as it is noted: one before 1970 or after 2527 as the nearest that fits.
+    /// Clamps a time to the representable range, 1970 to 2527.
     pub(crate) fn time(at: UnixMillis) -> UnixMillis {
         UnixMillis(at.0.clamp(0, TIME_MAX))
     }
@@ -63,12 +63,12 @@ impl End {
     }
 }
 
-/// More are kept in a tree.
+/// Above this length, the deque is converted to a tree.
 const FEW_MAX: usize = 128;
-/// So many come back from the tree.
+/// At or below this length, the tree is converted back.
 const FEW_AGAIN: usize = 32;
 
-/// Ends, each once.
+/// An ordered set of deadlines.
 #[derive(Debug)]
 pub(crate) enum Queue {
     Few(VecDeque<End>),
@@ -93,7 +93,7 @@ impl Queue {
         }
     }
 
-    /// All, in order.
+    /// Iterates in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = End> {
         let (few, many) = match self {
             Queue::Few(few) => (Some(few), None),
@@ -113,7 +113,7 @@ impl Queue {
     pub(crate) fn insert(&mut self, end: End) {
         match self {
             Queue::Many(many) => _ = many.insert(end),
-            // Most keys end after those that came before them.
+            // Fast path: deadlines mostly arrive in order.
             Queue::Few(few) if few.back().is_none_or(|last| *last < end) => few.push_back(end),
             Queue::Few(few) => {
                 if let Err(at) = few.binary_search(&end) {
@@ -130,7 +130,7 @@ impl Queue {
 
     pub(crate) fn remove(&mut self, end: End) {
         match self {
-            // Most go because their time has come.
+            // Fast path: most removals are expirations at the front.
             Queue::Few(few) if few.front() == Some(&end) => _ = few.pop_front(),
             Queue::Few(few) => {
                 if let Ok(at) = few.binary_search(&end) {
@@ -142,7 +142,7 @@ impl Queue {
         self.give_back();
     }
 
-    /// Gives back memory that is no longer needed.
+    /// Releases excess memory.
     fn give_back(&mut self) {
         match self {
             Queue::Few(few) if few.capacity() > 16 && few.len() < few.capacity() / 4 => {

@@ -1,4 +1,4 @@
-//! Slot locks: order, cancellation, many threads.
+//! Tests for slot locks: fairness, cancellation and concurrency.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -83,7 +83,7 @@ fn who_gives_up_waiting_passes_it_on() {
     assert!(poll(&mut third, &count).is_none());
     drop(first);
     drop(held);
-    // Granted to the second, which goes away without having looked.
+    // The second waiter receives the grant but is dropped without polling.
     drop(second);
     drop(poll(&mut third, &count).expect("it is the third's turn"));
 
@@ -150,7 +150,7 @@ fn threads_exclude_each_other_whatever_way_they_wait() {
             scope.spawn(move || {
                 let count = Arc::new(Count::default());
                 for round in 0..rounds {
-                    // Some wait a little and give up; all of them come in properly afterwards.
+                    // Some threads cancel a wait first; all acquire the lock afterwards.
                     if (round + thread) % 3 == 0 {
                         let mut wait = keyspace.lock(slot(5));
                         if let Some(_guard) = poll(&mut wait, &count) {
@@ -174,7 +174,7 @@ fn threads_exclude_each_other_whatever_way_they_wait() {
     assert!(keyspace.try_lock(slot(5)).is_some());
 }
 
-/// Polls again only a wait that is in a queue: one that is done must not be polled.
+/// Polls only if the future is still queued: a completed future must not be polled.
 fn poll_granted<'a>(wait: &mut LockWait<'a>, count: &Arc<Count>) -> Option<SlotGuard<'a>> {
     wait.waiter.is_some().then(|| poll(wait, count)).flatten()
 }

@@ -1,4 +1,5 @@
-//! Whatever happens, a snapshot gets what was there at its beginning, each key once.
+//! Checks that a snapshot receives the state at its start, each key exactly once, under any
+//! sequence of operations.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -13,7 +14,7 @@ use crate::{Db, DbSet, Detached, EncodingLimits, ExpiryPolicy, Locked, SetExpiry
 const DATABASES: u16 = 3;
 const NOW: UnixMillis = UnixMillis(1000);
 
-/// What a database is expected to hold: a number at each key, as a string or as a list's length.
+/// Expected contents: a number per key, stored as a string or as a list's length.
 type Contents = BTreeMap<(DbIndex, Vec<u8>), (u64, Option<UnixMillis>)>;
 
 #[derive(Default)]
@@ -192,7 +193,7 @@ impl World {
             Step::Clear(db, from, count) => {
                 (from..from + count).for_each(|key| self.remove(db, key));
             }
-            // More at once than this would not fit the numbers of the test.
+            // More concurrent snapshots would exceed the test build's `NUMBER_MAX`.
             Step::Begin if self.running.len() < 6 => self.begin(),
             Step::Begin => {}
             Step::Walk(which, budget) => self.walk(which, budget),
@@ -285,7 +286,7 @@ fn an_ended_snapshot_gets_nothing_more() {
     assert!(ended.sink.0.lock().is_empty());
 }
 
-/// The walk and the writers on threads of their own: everything at once, on the same slots.
+/// The walk and the writers run concurrently on the same slots.
 #[test]
 fn walks_beside_writers_see_one_state() {
     let mut world = World::new();
@@ -315,7 +316,7 @@ fn walks_beside_writers_see_one_state() {
         });
         world.keyspace.end_snapshot(id);
         assert_eq!(*sink.0.lock(), want);
-        // The writers left something else behind: begin the next round from what is known.
+        // Reset to a known state for the next round.
         drop(world.keyspace.flush(DbSet::All));
         world.model.clear();
         (0..400).for_each(|key| world.put(DbIndex(0), key, 6));
@@ -345,7 +346,7 @@ fn a_walk_may_keep_to_some_slots() {
     assert_eq!(*sink.0.lock(), want);
 }
 
-/// Somebody comes for the slot whenever a home of it is delivered.
+/// A sink that contends for the slot whenever a home is delivered.
 struct Wanted {
     keyspace: Weak<Keyspace>,
     homes: AtomicUsize,

@@ -1,4 +1,5 @@
-//! A group: the entries of one home. The first eight lie in one cache line, the others in its overflow.
+//! A group is the bucket for one home. Its first eight entries are stored in one cache line, the
+//! rest in an overflow array.
 //!
 //! ```text
 //! byte  0..8   tags: 0 = empty, else from the hash's high bits
@@ -9,22 +10,23 @@
 //!
 //! The overflow is an array of exactly as many words as it has entries. So an entry costs eight bytes wherever it is.
 //!
-//! **Invariant:** positions are used from the first on, without holes.
+//! **Invariant:** occupied positions are contiguous, starting at 0.
 #![allow(unsafe_code)]
 
 use std::ptr;
 
-/// Entries in a group's own line.
+/// Number of entries in a group's cache line.
 pub(super) const WIDTH: usize = 8;
 
-/// References fit 48 bits: user addresses of every 64-bit system we run on.
+/// References fit in 48 bits, as do user-space addresses on all supported 64-bit systems.
 const REF_MASK: u64 = (1 << 48) - 1;
 const LOW_BITS: u64 = 0x0101_0101_0101_0101;
 const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
 /// Marks the last word of an overflow.
 const LAST: u64 = 1 << 48;
 
-/// A group owns its overflow, but has no `Drop`: it lies in memory that tables manage. They call [`Group::drain`].
+/// A group owns its overflow but has no `Drop`, because the table manages its memory and calls
+/// [`Group::drain`].
 #[repr(C, align(64))]
 pub(super) struct Group {
     tags: [u8; WIDTH],
@@ -41,7 +43,7 @@ pub(super) fn tag_of(hash: u64) -> u8 {
     ((hash >> 56) as u8).max(1)
 }
 
-/// An entry as a group has it: the tag in the high byte, the reference in the low 48 bits.
+/// A tagged entry reference: the tag in the high byte, the reference in the low 48 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tagged(u64);
 
@@ -84,14 +86,14 @@ impl Iterator for Positions {
 impl Group {
     pub(super) const EMPTY: Group = Group { tags: [0; WIDTH], refs: [[0; 6]; WIDTH], tail: [0; 8] };
 
-    /// Positions of the line that may hold this tag: all that do, and rarely one that does not.
+    /// Positions in the line that match `tag`, with rare false positives.
     #[inline]
     pub(super) fn candidates(&self, tag: u8) -> Positions {
         let differing = u64::from_le_bytes(self.tags) ^ (LOW_BITS * u64::from(tag));
         Positions(differing.wrapping_sub(LOW_BITS) & !differing & HIGH_BITS)
     }
 
-    /// How many entries the line has.
+    /// Number of entries in the line.
     #[inline]
     fn line_len(&self) -> usize {
         WIDTH - u64::from_le_bytes(self.tags).leading_zeros() as usize / 8
@@ -127,11 +129,11 @@ impl Group {
         Entries { group: self, position: 0, word: self.overflow() }
     }
 
-    /// Position and reference of the first entry with this tag that is the one that is meant.
+    /// Position and reference of the first entry that has this tag and satisfies `is_match`.
     #[inline]
     pub(super) fn find(&self, tag: u8, is_meant: impl Fn(u64) -> bool) -> Option<(usize, u64)> {
         for position in self.candidates(tag) {
-            // A candidate may be a false one next to a real one, even an empty position.
+            // A position next to a real match may be a false positive, even if it is empty.
             if self.tags[position] == tag && is_meant(self.line_raw(position)) {
                 return Some((position, self.line_raw(position)));
             }
@@ -142,7 +144,7 @@ impl Group {
             .map(|(position, entry)| (position, entry.raw()))
     }
 
-    /// Puts another entry in the place of one.
+    /// Replaces the entry at `position`.
     ///
     /// # Safety
     /// The position is in use.
@@ -162,7 +164,7 @@ impl Group {
         self.refs[position].copy_from_slice(&entry.0.to_le_bytes()[..6]);
     }
 
-    /// Adds an entry behind the others. True if it went to the overflow.
+    /// Appends an entry. Returns `true` if it went to the overflow.
     #[inline]
     pub(super) fn push(&mut self, entry: Tagged) -> bool {
         let len = self.line_len();
@@ -196,7 +198,7 @@ impl Group {
         true
     }
 
-    /// Takes all entries out, and tells how many of them were in the overflow. The stamp stays.
+    /// Removes all entries and returns them with the overflow's length. Keeps the stamp.
     pub(super) fn drain(&mut self) -> (usize, impl Iterator<Item = Tagged> + use<>) {
         let (line, words) = (self.copy_line(), self.take_overflow());
         self.tags = [0; WIDTH];
@@ -209,19 +211,20 @@ impl Group {
         Tagged(u64::from(self.tags[position]) << 56 | self.line_raw(position))
     }
 
-    /// Where the overflow is; null if there is none.
+    /// Pointer to the overflow, or null.
     #[inline]
     pub(super) fn overflow(&self) -> *mut u64 {
         ptr::with_exposed_provenance_mut((u64::from_le_bytes(self.tail) & REF_MASK) as usize)
     }
 
-    /// The overflow's words without their mark. The group has none afterwards.
+    /// Takes the overflow out of the group and clears its end marker.
     fn take_overflow(&mut self) -> Vec<u64> {
         let len = self.overflow_raws().count();
         if len == 0 {
             return Vec::new();
         }
-        // SAFETY: `put_overflow` made it of a box of so many words, and the group forgets it here.
+        // SAFETY: `put_overflow` created the pointer from a box of `len` words, and the group
+        // releases it here.
         let mut words =
             unsafe { Box::from_raw(ptr::slice_from_raw_parts_mut(self.overflow(), len)) };
         self.tail[..6].fill(0);
@@ -229,7 +232,7 @@ impl Group {
         words.into_vec()
     }
 
-    /// Gives an overflow to a group that has none.
+    /// Installs an overflow. The group must not have one.
     fn put_overflow(&mut self, mut words: Vec<u64>) {
         let Some(last) = words.last_mut() else { return };
         *last |= LAST;
@@ -252,9 +255,9 @@ impl Group {
 /// The entries of a group.
 pub(super) struct Entries<'a> {
     group: &'a Group,
-    /// The next one of the line.
+    /// The next position in the line.
     position: usize,
-    /// The next one of the overflow; null if there is none.
+    /// The next overflow word, or null.
     word: *const u64,
 }
 
@@ -267,7 +270,7 @@ impl Iterator for Entries<'_> {
             self.position += 1;
             return Some(self.group.line_entry(self.position - 1));
         }
-        // SAFETY: the group is lent, so its overflow lives; it goes on up to the marked word.
+        // SAFETY: the group is borrowed, so its overflow is valid up to the word marked `LAST`.
         let word = *unsafe { self.word.as_ref() }?;
         self.word = if word & LAST == 0 { self.word.wrapping_add(1) } else { ptr::null() };
         Some(Tagged(word & !LAST))

@@ -1,8 +1,9 @@
-//! The table under everything: groups of eight entries, linear hashing, growth a group at a time.
+//! The core hash table: linear hashing over groups of eight entries, growing one group at a time.
 //!
-//! A hash's low bits choose the *home*, a group in the table's array. When there are more entries than eight for each
-//! home, one home is split into two; when there are few, the last is merged back. So nothing is ever rehashed at once,
-//! and a home's number says exactly which hashes it holds, which is what scans and snapshots rely on.
+//! A hash's low bits select its *home*, a group (bucket) in the table's array. Above eight entries
+//! per home, one home is split in two; at low load, the last is merged back. So there is never a
+//! full rehash, and a home's index determines exactly which hashes it holds, which scans and
+//! snapshots rely on.
 #![allow(unsafe_code)]
 
 mod group;
@@ -19,21 +20,21 @@ use crate::hash::hash_bytes;
 /// An owned entry behind a thin pointer.
 ///
 /// # Safety
-/// `into_raw` gives a non-zero number below 2^48 that stays valid, with the same key, until
-/// `from_raw` takes it back.
+/// `into_raw` must return a nonzero value below 2^48 that stays valid, with the same key, until it
+/// is passed to `from_raw`.
 pub(crate) unsafe trait Thin: Sized {
-    /// What a lookup lends.
+    /// The borrowed view that lookups return.
     type View<'a>
     where
         Self: 'a;
 
-    /// Gives up the entry for its number.
+    /// Converts the entry into a raw pointer value.
     fn into_raw(self) -> u64;
 
-    /// Takes the entry back.
+    /// Reclaims ownership of the entry.
     ///
     /// # Safety
-    /// `raw` came from `into_raw`, once.
+    /// `raw` must come from `into_raw` and be reclaimed only once.
     unsafe fn from_raw(raw: u64) -> Self;
 
     /// The entry's key.
@@ -42,10 +43,10 @@ pub(crate) unsafe trait Thin: Sized {
     /// `raw` is a live entry, for as long as `'a`.
     unsafe fn key<'a>(raw: u64) -> &'a [u8];
 
-    /// Lends the entry.
+    /// Borrows the entry.
     ///
     /// # Safety
-    /// `raw` is a live entry, for as long as `'a`, and nobody changes it meanwhile.
+    /// `raw` must be a live entry that is not modified during `'a`.
     unsafe fn view<'a>(raw: u64) -> Self::View<'a>
     where
         Self: 'a;
@@ -56,13 +57,13 @@ pub(crate) unsafe trait Thin: Sized {
     }
 }
 
-/// How far into an entry a look-up reads, in most cases.
+/// Number of bytes of an entry that a typical lookup reads.
 const ENTRY_BYTES_LIKELY: usize = 40;
 
-/// The number of a home.
+/// A bucket index.
 pub(crate) type Home = u32;
 
-/// The home of a hash in a table of so many.
+/// The home of `hash` in a table with `homes` homes.
 #[inline]
 pub(crate) fn home_of(homes: u32, hash: u64) -> Home {
     debug_assert!(homes > 0);
@@ -71,13 +72,13 @@ pub(crate) fn home_of(homes: u32, hash: u64) -> Home {
     if home < homes { home } else { home & (mask >> 1) }
 }
 
-/// Where the group of a hash's home lies in an array of homes, to be prefetched.
+/// Address of the hash's home group in a flat array, for prefetching.
 #[inline]
 pub(crate) fn head_address(groups: *const u8, homes: u32, hash: u64) -> *const u8 {
     groups.wrapping_add(home_of(homes, hash) as usize * size_of::<Group>())
 }
 
-/// Entries found by hash and key. 32 bytes; nothing on the heap while empty.
+/// A hash table of thin entries. Takes 32 bytes and does not allocate while empty.
 pub(crate) struct Table<E: Thin> {
     root: Root,
     seed: u64,
@@ -90,7 +91,7 @@ pub(crate) struct Table<E: Thin> {
 
 const _: () = assert!(size_of::<Table<Nothing>>() == 32);
 
-// SAFETY: a table owns its groups and entries; what may be done with it follows from the entries.
+// SAFETY: a table owns its groups and entries, so it is `Send` if the entries are.
 unsafe impl<E: Thin + Send> Send for Table<E> {}
 // SAFETY: through a shared reference entries are only read.
 unsafe impl<E: Thin + Sync> Sync for Table<E> {}
@@ -101,19 +102,19 @@ impl<E: Thin> Table<E> {
         Self { root: Root::NONE, seed, len: 0, homes: 0, overflows: 0, entries: PhantomData }
     }
 
-    /// How many entries there are.
+    /// Number of entries.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the table is empty.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The hash that this table files a key under.
+    /// Hashes `key` with this table's seed.
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
         hash_bytes(self.seed, key)
@@ -135,14 +136,14 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// The place of the entry with this key, to change or remove it.
+    /// Returns a handle for changing or removing the entry with this key.
     #[inline]
     pub(crate) fn place(&mut self, hash: u64, key: &[u8]) -> Option<Place<'_, E>> {
         // SAFETY: entries in the table are live.
         self.place_where(hash, |raw| is_same(unsafe { E::key(raw) }, key))
     }
 
-    /// The place of the entry in the hash's home that has its tag and is the one that is meant.
+    /// Returns a handle to the entry in the hash's home that has its tag and satisfies `is_match`.
     #[inline]
     pub(crate) fn place_where(
         &mut self,
@@ -154,7 +155,7 @@ impl<E: Thin> Table<E> {
         Some(Place { table: self, home, position, tag, raw })
     }
 
-    /// Adds an entry whose key is not there yet.
+    /// Inserts an entry. Its key must not be present.
     #[inline]
     pub(crate) fn insert(&mut self, hash: u64, entry: E) {
         self.insert_unbalanced(hash, entry);
@@ -168,7 +169,7 @@ impl<E: Thin> Table<E> {
         Some(removed)
     }
 
-    /// All entries, in no useful order.
+    /// All entries, in arbitrary order.
     pub(crate) fn iter(&self) -> Iter<'_, E> {
         Iter { table: self, next_home: 0, entries: None }
     }
@@ -178,12 +179,12 @@ impl<E: Thin> Table<E> {
         Iter { table: self, next_home: u32::MAX, entries: Some(self.group(home).entries()) }
     }
 
-    /// Visits the entries of the home that the cursor names, 0 to begin, and returns the cursor of
-    /// the next, 0 at the end. Entries present throughout a scan are visited at least once, whatever
-    /// is added and removed between the calls.
+    /// Visits the home at `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Entries present throughout a scan are visited at least once, regardless of inserts and
+    /// removals between calls.
     ///
-    /// The cursor counts in reverse binary: what it has passed is a set of hashes ordered by their
-    /// reversed bits, so splits and merges only ever make it visit some again.
+    /// The cursor counts in reverse binary, so the visited hashes form a prefix in bit-reversed
+    /// order. Splits and merges can cause duplicates but never omissions.
     pub(crate) fn scan(&self, cursor: u64, mut visit: impl FnMut(E::View<'_>)) -> u64 {
         if self.homes == 0 {
             return 0;
@@ -192,20 +193,20 @@ impl<E: Thin> Table<E> {
         self.scan_next(cursor)
     }
 
-    /// The cursor after this one, of a table that is not empty.
+    /// Returns the next cursor. The table must not be empty.
     pub(crate) fn scan_next(&self, cursor: u64) -> u64 {
         let wide = u32::MAX >> self.homes.leading_zeros();
         let narrow = wide >> 1;
         let home = home_of(self.homes, cursor);
-        // A home is known by the wide mask if it was split, or born by a split, in this round.
+        // A home uses the wide mask if it was split, or created by a split, in this round.
         let split = home > narrow || home + narrow + 1 < self.homes;
         let passed = cursor as u32 | !if split { wide } else { narrow };
         u64::from(passed.reverse_bits().wrapping_add(1).reverse_bits())
     }
 
-    /// Some entry, chosen evenly but for very full homes.
+    /// Returns a random entry. The distribution is uniform except for very full homes.
     pub(crate) fn random(&self, mut random: u64) -> Option<E::View<'_>> {
-        /// Fuller homes hardly exist; their entries are chosen a little less often.
+        /// Larger homes are very rare; their entries are slightly undersampled.
         const HOME_LEN_MAX: u64 = 24;
         if self.len == 0 {
             return None;
@@ -223,9 +224,9 @@ impl<E: Thin> Table<E> {
         (start..self.homes).chain(0..start).find_map(|home| self.entries(home).next())
     }
 
-    // --- for owners who want to know what happens to homes
+    // --- home-level access
 
-    /// How many homes there are.
+    /// Number of homes.
     #[inline]
     pub(crate) fn homes(&self) -> u32 {
         self.homes
@@ -237,14 +238,14 @@ impl<E: Thin> Table<E> {
         (self.homes > 0).then(|| home_of(self.homes, hash))
     }
 
-    /// The numbers of the entries of one home.
+    /// The raw pointers of one home's entries.
     pub(crate) fn raws(&self, home: Home) -> impl Iterator<Item = u64> {
         self.group(home).entries().map(Tagged::raw)
     }
 
-    /// Copies all groups: a quick way to remember which entries there are.
+    /// Copies all groups, as a cheap snapshot of the entry pointers.
     pub(crate) fn copy_groups(&self) -> Groups {
-        /// Overflows are fetched so many homes before they are read.
+        /// Prefetch distance for overflows, in homes.
         const AHEAD: u32 = 16;
         let mut lines = Vec::with_capacity(self.homes as usize);
         let mut overflows = Vec::with_capacity(self.overflows as usize);
@@ -268,7 +269,7 @@ impl<E: Thin> Table<E> {
         self.group_mut(home).set_stamp(stamp);
     }
 
-    /// The array of homes, if it is one, and how many, for prefetches.
+    /// Prefetch hint: the flat array of homes (null if segmented) and the home count.
     #[inline]
     pub(crate) fn hint(&self) -> (*const u8, u32) {
         (self.root.array(self.homes), self.homes)
@@ -289,7 +290,7 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// Prefetches the entry that is likely the hash's.
+    /// Prefetches the entry that likely matches `hash`.
     #[inline]
     pub(crate) fn prefetch_entry(&self, hash: u64) {
         let Some(home) = self.home(hash) else { return };
@@ -306,11 +307,11 @@ impl<E: Thin> Table<E> {
     #[inline]
     fn prefetch_raw(raw: u64) {
         prefetch(E::address(raw));
-        // Most entries are shorter than a line, and many begin in one and end in the next.
+        // Most entries are smaller than a cache line, but many straddle two.
         prefetch(E::address(raw).wrapping_add(ENTRY_BYTES_LIKELY));
     }
 
-    /// [`Table::insert`] without the growth that may become due.
+    /// Like [`Table::insert`], but never splits a home.
     pub(crate) fn insert_unbalanced(&mut self, hash: u64, entry: E) {
         if self.homes == 0 {
             // SAFETY: there are no homes.
@@ -321,7 +322,7 @@ impl<E: Thin> Table<E> {
         self.len += 1;
     }
 
-    /// Splits a home if there are more entries than eight for each. Both halves keep its stamp.
+    /// Splits a home if the load exceeds eight entries per home. Both halves keep its stamp.
     #[inline]
     pub(crate) fn grow_if_full(&mut self) {
         if self.len > self.homes as usize * WIDTH {
@@ -329,11 +330,12 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// The two homes that a removal makes due to be merged (or the same twice if the table is empty
-    /// and its last home is to go).
+    /// The two homes to merge if the table is underfull, or the same home twice if an empty table
+    /// should free its last one.
     #[inline]
     pub(crate) fn merge_due(&self) -> Option<(Home, Home)> {
-        // Far below the bound for growth, so that a length that goes up and down costs nothing.
+        // Hysteresis: far below the growth threshold, so that a fluctuating length causes no
+        // resizing.
         if self.homes == 0 || self.len > 0 && self.len >= self.homes as usize * 3 {
             return None;
         }
@@ -344,7 +346,7 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// Merges what [`Table::merge_due`] names. The home that stays gets the larger stamp.
+    /// Merges the homes returned by [`Table::merge_due`]. The surviving home gets the larger stamp.
     pub(crate) fn merge(&mut self) {
         let Some((into, last)) = self.merge_due() else { return };
         if into != last {
@@ -357,7 +359,7 @@ impl<E: Thin> Table<E> {
     }
 
     fn shrink(&mut self) {
-        // Once more when the table has just become empty, so that it gives everything back.
+        // Keep merging if the table is empty, so that it frees all its memory.
         while self.merge_due().is_some() {
             self.merge();
             if self.len > 0 {
@@ -369,14 +371,14 @@ impl<E: Thin> Table<E> {
     #[inline]
     fn group(&self, home: Home) -> &Group {
         assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: the home exists, and is lent with the table.
+        // SAFETY: the home exists, and the reference borrows the table.
         unsafe { &*self.root.group(self.homes, home) }
     }
 
     #[inline]
     fn group_mut(&mut self, home: Home) -> &mut Group {
         assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: the home exists, and `&mut self` makes this its only use.
+        // SAFETY: the home exists, and `&mut self` guarantees exclusive access.
         unsafe { &mut *self.root.group(self.homes, home) }
     }
 
@@ -393,7 +395,7 @@ impl<E: Thin> Table<E> {
         entries
     }
 
-    /// Splits the home whose turn it is.
+    /// Splits the next home in linear hashing order.
     fn split(&mut self) {
         let born = self.homes;
         let bit = 1u64 << born.ilog2();
@@ -414,7 +416,7 @@ impl<E: Thin> Table<E> {
 impl<E: Thin> Drop for Table<E> {
     fn drop(&mut self) {
         for home in 0..self.homes {
-            // SAFETY: the numbers have left the table.
+            // SAFETY: the pointers have been removed from the table.
             self.drain(home).for_each(|entry| drop(unsafe { E::from_raw(entry.raw()) }));
         }
         // SAFETY: `homes` is counted exactly; nothing uses the table after its drop.
@@ -432,7 +434,8 @@ impl<E: Thin> std::fmt::Debug for Table<E> {
     }
 }
 
-/// Whether two texts are the same. Keys are short: eight bytes at a time beat a call of `memcmp`.
+/// Compares two keys. They are usually short, so comparing eight bytes at a time beats calling
+/// `memcmp`.
 #[inline]
 fn is_same(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
@@ -447,17 +450,17 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// Texts of up to this length are compared without a call.
+/// Maximum key length compared without `memcmp`.
 const SHORT_BYTES: usize = 64;
 
-/// Scrambles a number (the finish of SplitMix64).
+/// The SplitMix64 finalizer.
 pub(crate) fn mix(mut value: u64) -> u64 {
     value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ value >> 31
 }
 
-/// Which entries a table had.
+/// A snapshot of a table's entry pointers.
 pub(crate) struct Groups {
     lines: Vec<Group>,
     overflows: Vec<u64>,
@@ -465,18 +468,18 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// How many there were.
+    /// Number of entries.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Their numbers, in no useful order.
+    /// The raw entry pointers, in arbitrary order.
     pub(crate) fn raws(&self) -> impl Iterator<Item = u64> {
         self.lines.iter().flat_map(Group::line_raws).chain(self.overflows.iter().copied())
     }
 }
 
-/// Where an entry is: lent exclusively.
+/// An exclusive handle to an entry in a table.
 pub(crate) struct Place<'t, E: Thin> {
     table: &'t mut Table<E>,
     home: Home,
@@ -486,29 +489,29 @@ pub(crate) struct Place<'t, E: Thin> {
 }
 
 impl<'t, E: Thin> Place<'t, E> {
-    /// The entry's number.
+    /// The raw entry pointer.
     #[inline]
     pub(crate) fn raw(&self) -> u64 {
         self.raw
     }
 
-    /// Lends the entry.
+    /// Borrows the entry.
     pub(crate) fn view(&self) -> E::View<'_> {
-        // SAFETY: the entry is live and lent with the table.
+        // SAFETY: the entry is live, and the view borrows the table.
         unsafe { E::view(self.raw()) }
     }
 
-    /// Puts another entry of the same key here.
+    /// Replaces the entry with one that has the same key, and returns the old one.
     pub(crate) fn replace(&mut self, entry: E) -> E {
         let old = self.raw();
         self.set_raw(entry.into_raw());
-        // SAFETY: the number is out of the table now.
+        // SAFETY: the pointer has been removed from the table.
         unsafe { E::from_raw(old) }
     }
 
-    /// Lets go of the entry to make another of the same key out of it.
+    /// Replaces the entry with the result of `change`, which must keep the key.
     pub(crate) fn update(&mut self, change: impl FnOnce(E) -> E) {
-        // A panic in `change` would leave a number here whose entry is gone: end the process then.
+        // Abort if `change` panics, since that would leave a dangling pointer in the table.
         struct Abort;
         impl Drop for Abort {
             fn drop(&mut self) {
@@ -516,24 +519,24 @@ impl<'t, E: Thin> Place<'t, E> {
             }
         }
         let abort = Abort;
-        // SAFETY: the number is replaced before anybody else can see it.
+        // SAFETY: the pointer is replaced before it can be read again.
         let entry = change(unsafe { E::from_raw(self.raw()) });
         self.set_raw(entry.into_raw());
         std::mem::forget(abort);
     }
 
-    /// Removes the entry; shrinking is for the caller to see to ([`Table::merge_due`]).
+    /// Removes the entry. The caller is responsible for shrinking ([`Table::merge_due`]).
     pub(crate) fn remove(self) -> E {
         let was_beyond = self.table.group_mut(self.home).swap_remove(self.position);
         self.table.overflows -= u32::from(was_beyond);
         self.table.len -= 1;
-        // SAFETY: the number has left the table.
+        // SAFETY: the pointer has been removed from the table.
         unsafe { E::from_raw(self.raw) }
     }
 
     fn set_raw(&mut self, raw: u64) {
         self.raw = raw;
-        // SAFETY: the position was found in this home, and the table is lent to us alone.
+        // SAFETY: the position was found in this home, and the table is borrowed exclusively.
         unsafe { self.table.group_mut(self.home).set(self.position, Tagged::new(self.tag, raw)) };
     }
 }
@@ -551,7 +554,7 @@ impl<'a, E: Thin> Iterator for Iter<'a, E> {
     fn next(&mut self) -> Option<E::View<'a>> {
         loop {
             if let Some(entry) = self.entries.as_mut().and_then(Iterator::next) {
-                // SAFETY: the table is lent, so its groups and entries live on.
+                // SAFETY: the table is borrowed, so its groups and entries stay alive.
                 return Some(unsafe { E::view(entry.raw()) });
             }
             if self.next_home >= self.table.homes {
@@ -563,15 +566,15 @@ impl<'a, E: Thin> Iterator for Iter<'a, E> {
     }
 }
 
-/// Only to state the size of a table.
+/// Placeholder entry type for the table size assertion.
 struct Nothing;
 
-// SAFETY: never made.
+// SAFETY: never constructed.
 unsafe impl Thin for Nothing {
     type View<'a> = ();
 
     fn into_raw(self) -> u64 {
-        unreachable!("never made")
+        unreachable!("never constructed")
     }
 
     unsafe fn from_raw(_raw: u64) -> Self {

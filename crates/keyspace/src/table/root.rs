@@ -1,5 +1,5 @@
-//! Where a table's home groups lie: nothing, one array of up to 64 KiB, or a directory of segments
-//! of 64 KiB each. Which it is follows from the number of homes alone, so nothing else is stored.
+//! Storage for a table's home groups: unallocated, one array of up to 64 KiB, or a directory of 64
+//! KiB segments. The home count alone determines the layout, so nothing else is stored.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
@@ -14,8 +14,8 @@ const HOMES_MAX: u32 = 1 << 30;
 /// The home groups. Their number is passed to every function by the table that owns them.
 pub(super) struct Root(*mut u8);
 
-/// How many groups an array for so many homes has room for: exact up to eight, then four steps for
-/// each doubling, which are the allocator's classes too.
+/// Array capacity for `homes` homes: exact up to eight, then four steps per doubling, matching the
+/// allocator's size classes.
 fn array_capacity(homes: u32) -> u32 {
     if homes <= 8 {
         return homes;
@@ -53,7 +53,7 @@ unsafe fn resize(memory: *mut u8, old: Layout, new: Layout) -> *mut u8 {
     if old == new {
         return memory;
     }
-    // SAFETY: as this function's contract says.
+    // SAFETY: guaranteed by the caller.
     let moved = unsafe { realloc(memory, old, new.size()) };
     if moved.is_null() {
         handle_alloc_error(new);
@@ -83,7 +83,7 @@ impl Root {
         }
     }
 
-    /// Where the array begins, if it is one.
+    /// Pointer to the flat array, or null if the table is segmented.
     pub(super) fn array(&self, homes: u32) -> *const u8 {
         if homes <= SEGMENT { self.0 } else { std::ptr::null() }
     }
@@ -91,11 +91,11 @@ impl Root {
     /// Adds an empty home at the end.
     ///
     /// # Safety
-    /// There are `homes` homes; from now on there is one more.
+    /// `homes` must be the current home count; the caller must then increment it.
     pub(super) unsafe fn push(&mut self, homes: u32) {
-        assert!(homes < HOMES_MAX, "a table of {homes} groups does not grow");
-        // SAFETY: layouts follow from the number of homes, which the caller knows, and
-        // pointers are replaced as soon as they are moved.
+        assert!(homes < HOMES_MAX, "table cannot grow beyond {homes} groups");
+        // SAFETY: layouts are derived from the caller's home count, and pointers are updated
+        // immediately after reallocation.
         unsafe {
             if homes == 0 {
                 self.0 = allocate(groups_layout(1));
@@ -122,8 +122,8 @@ impl Root {
     /// Removes the last home.
     ///
     /// # Safety
-    /// There are `homes` homes, at least one; from now on there is one fewer. The last one is
-    /// empty.
+    /// `homes` must be the current, nonzero home count; the caller must then decrement it. The last
+    /// home must be empty.
     pub(super) unsafe fn pop(&mut self, homes: u32) {
         let left = homes - 1;
         // SAFETY: as in `push`.
@@ -154,7 +154,7 @@ impl Root {
     /// Frees all homes, which are empty.
     ///
     /// # Safety
-    /// There are `homes` homes; from now on there are none.
+    /// `homes` must be the current home count. No home may be accessed afterwards.
     pub(super) unsafe fn free(&mut self, homes: u32) {
         // SAFETY: as in `push`.
         unsafe {
@@ -172,7 +172,7 @@ impl Root {
         }
     }
 
-    /// Bytes of all this.
+    /// Heap usage in bytes.
     pub(super) fn heap_bytes(homes: u32) -> usize {
         if homes <= SEGMENT {
             return array_capacity(homes) as usize * size_of::<Group>();

@@ -1,4 +1,4 @@
-//! The table against a map, and what its scans promise.
+//! Model-based tests for the table and its scan guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,12 @@ unsafe impl Thin for Pair {
     }
 
     unsafe fn key<'a>(raw: u64) -> &'a [u8] {
-        // SAFETY: the caller says that it lives.
+        // SAFETY: the caller guarantees that the entry is live.
         unsafe { &Self::view(raw).0 }
     }
 
     unsafe fn view<'a>(raw: u64) -> &'a (Vec<u8>, u64) {
-        // SAFETY: the caller says that it lives.
+        // SAFETY: the caller guarantees that the entry is live.
         unsafe { &*std::ptr::with_exposed_provenance(raw as usize) }
     }
 }
@@ -73,7 +73,7 @@ fn steps(keys: u16) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// A table with its model, and a scan under way with what it owes.
+/// The model, and a scan in progress with the keys it must still visit.
 #[derive(Default)]
 struct World {
     model: BTreeMap<u16, u64>,
@@ -193,7 +193,7 @@ fn an_entry_costs_the_table_less_than_eleven_bytes() {
     let mut table = Table::new(SEED);
     for len in 1..=if cfg!(miri) { 200 } else { 4000 } {
         add(&mut table, len, 0);
-        // These fill the array; others leave up to a fifth of it for later.
+        // These sizes fill the array exactly; others leave up to a fifth as spare capacity.
         if [192, 256, 1280, 1536, 3584].contains(&len) {
             assert!(table.heap_bytes() < 11 * usize::from(len), "{table:?}");
         }

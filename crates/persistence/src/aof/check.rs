@@ -1,4 +1,4 @@
-//! Looking at a log without loading it: what is whole, what is not, and cutting what is not.
+//! Validates AOF files without loading them, and truncates invalid tails.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -8,55 +8,55 @@ use slotward_rdb::{Event, ReadLimits, Reader};
 use crate::aof::content::{CommandFile, begins_as_rdb};
 use crate::disk::{Disk, FileSource};
 
-/// Commands may be for as many databases as there can be.
+/// Accept any database index.
 const DATABASES: u16 = u16::MAX;
 
-/// What was found in a file.
+/// The result of checking one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checked {
-    /// How long it is.
+    /// The file size.
     pub bytes: u64,
-    /// Keys of the data set at its beginning.
+    /// Number of keys in the RDB preamble.
     pub keys: u64,
-    /// Commands that are whole.
+    /// Number of complete commands.
     pub commands: u64,
-    /// How many databases a server needs for it.
+    /// Number of databases needed to load the file.
     pub databases: u64,
-    /// Whether all of it is.
+    /// Whether the file is valid.
     pub verdict: Verdict,
 }
 
-/// Whether a file is whole.
+/// The validity of an AOF file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is.
+    /// The whole file is valid.
     Intact,
-    /// Its last command is not complete, as after a crash.
+    /// The last command is incomplete, as after a crash.
     Torn {
-        /// Where that begins.
+        /// Offset of the incomplete command.
         at: u64,
     },
-    /// There is something that is no command.
+    /// The file contains data that is not a valid command.
     Damaged {
-        /// Where; before it everything is whole.
+        /// Offset of the corruption. Everything before it is valid.
         at: u64,
-        /// What is wrong.
+        /// The parse error.
         why: String,
     },
-    /// What follows happened later than was asked for.
+    /// The rest of the file is newer than the requested timestamp.
     TooLate {
-        /// Where that begins.
+        /// Offset of the first newer annotation.
         at: u64,
     },
-    /// The data set at its beginning cannot be read: nothing can be done about that here.
+    /// The RDB preamble is unreadable. Truncation cannot repair this.
     BadDataSet {
-        /// What is wrong.
+        /// The RDB error.
         why: String,
     },
 }
 
 impl Verdict {
-    /// Where the file is to be cut to be whole.
+    /// The offset at which to truncate the file to make it valid.
     pub fn cut_at(&self) -> Option<u64> {
         match self {
             Verdict::Intact | Verdict::BadDataSet { .. } => None,
@@ -67,10 +67,10 @@ impl Verdict {
     }
 }
 
-/// Reads a file to its end, or to the first thing that happened after second `until` of the calendar.
+/// Checks a file up to its end, or up to the first annotation after `until` (Unix seconds).
 ///
 /// # Errors
-/// When it cannot be read at all.
+/// If the file cannot be read.
 pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<Checked> {
     let mut source = disk.open(name)?;
     let bytes = source.len()?;
@@ -121,7 +121,7 @@ fn is_after(unit: &[u8], until: i64) -> bool {
     second.is_some_and(|second: i64| second > until)
 }
 
-/// Reads the data set at the beginning of a file; where it ends.
+/// Counts the keys in the RDB preamble. Returns the offset of its end.
 fn count_keys(
     source: Box<dyn FileSource>,
     checked: &mut Checked,
@@ -144,10 +144,10 @@ fn count_keys(
     Ok((source, at - rest.len() as u64))
 }
 
-/// Cuts a file; what follows is kept in another one, whose name this gives.
+/// Truncates a file and saves the removed tail in another file, whose name is returned.
 ///
 /// # Errors
-/// When the disk fails; the file is as it was then.
+/// On an I/O error. The file is truncated only after the tail has been saved.
 pub fn cut(disk: &dyn Disk, name: &str, at: u64) -> io::Result<String> {
     let kept_as = format!("{name}.from-{at}");
     let mut source = disk.open(name)?;

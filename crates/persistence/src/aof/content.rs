@@ -1,4 +1,4 @@
-//! Reading a file of commands, and what is wrong at its end.
+//! Reads the commands of an AOF file and detects a torn tail.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -7,15 +7,15 @@ use slotward_types::ReplOffset;
 
 use crate::disk::FileSource;
 
-/// How much is read at once.
+/// Read buffer size.
 const PIECE_BYTES: usize = 1 << 20;
-/// Most bytes of one command or transaction; what a server takes is less.
+/// Maximum size of one command or transaction. Larger than a server accepts.
 const UNIT_BYTES_MAX: usize = 1 << 30;
-/// What files in the RDB form begin with; the last when they are compressed as a whole, which only the
-/// reader of that form explains.
+/// Magic prefixes of RDB files. The last marks whole-file compression, which the RDB reader
+/// reports.
 const RDB_MAGICS: [&[u8]; 3] = [b"REDIS", b"VALKE", b"VCS"];
 
-/// Whether a file begins as an RDB file does.
+/// Whether the file starts with an RDB magic.
 ///
 /// # Errors
 /// When it cannot be read.
@@ -38,9 +38,9 @@ pub struct CommandFile {
     source: Box<dyn FileSource>,
     parser: StreamParser,
     piece: Vec<u8>,
-    /// Where reading has come to.
+    /// The current read offset.
     at: u64,
-    /// Where the zeros begin that a crash may leave at the end.
+    /// Start of the trailing zeros that a crash may leave.
     end: u64,
     len: u64,
 }
@@ -63,8 +63,8 @@ impl CommandFile {
         Ok(CommandFile { source, parser, piece: vec![0; PIECE_BYTES], at: from, end, len })
     }
 
-    /// Reads the next piece; false if there is none. The units in it are the parser's then, and have
-    /// to be taken before the next piece is read.
+    /// Feeds the next chunk to the parser. Returns `false` at EOF. Consume the parsed units before
+    /// calling this again.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -76,20 +76,20 @@ impl CommandFile {
         Ok(read > 0)
     }
 
-    /// Finds the units. Its offsets are those of the file.
+    /// The unit parser. Its offsets are file offsets.
     pub fn parser(&mut self) -> &mut StreamParser {
         &mut self.parser
     }
 
-    /// Once everything was read: where the file is to be cut, if its end is not whole.
+    /// Returns the offset to truncate at if the tail is incomplete. Valid only after EOF.
     pub fn torn_at(&self) -> Option<u64> {
         let whole = self.parser.offset().0;
         (whole < self.len).then_some(whole)
     }
 }
 
-/// Where the zeros at the end of a file begin. Commands end with a line feed, so zeros are no part of
-/// them: a crash left a length whose bytes had not been written.
+/// Returns the offset of the file's trailing zeros. Commands end with a line feed, so the zeros are
+/// not data: a crash persisted the file length but not the contents.
 fn end_of_text(source: &mut dyn FileSource, from: u64, len: u64) -> io::Result<u64> {
     let mut end = len;
     let mut piece = vec![0; 64 << 10];
@@ -122,7 +122,7 @@ mod tests {
         bytes
     }
 
-    /// How many commands there are, and where the file is torn.
+    /// Returns the command count and the offset of a torn tail.
     fn read(bytes: &[u8]) -> (usize, Option<u64>) {
         let disk = MemoryDisk::new();
         disk.put("log", bytes);

@@ -1,13 +1,13 @@
-//! A key as the commands that make it.
+//! Serializes a key as the commands that recreate it.
 
 use slotward_keyspace::Value;
 use slotward_resp::encode_command;
 use slotward_types::UnixMillis;
 
-/// Elements of one command: what a server takes without holding others up.
+/// Maximum elements per command, so that replaying one does not stall other clients.
 const ELEMENTS_MAX: usize = 64;
 
-/// Appends commands that make the key anew. Types that no command makes whole come as `RESTORE`.
+/// Appends commands that recreate the key. Types that commands cannot fully recreate use `RESTORE`.
 pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) {
     let mut elements = Elements { out, key, words: Vec::new(), name: b"", width: 1 };
     match value {
@@ -59,18 +59,18 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
     }
 }
 
-/// A number that reads back the same.
+/// Formats a float so that it round-trips.
 fn number(value: f64) -> String {
     let is_short = value == 0.0 || !value.is_finite() || (1e-5..1e17).contains(&value.abs());
     if is_short { value.to_string() } else { format!("{value:e}") }
 }
 
-/// The elements of a collection, a few to a command.
+/// Batches a collection's elements into commands.
 struct Elements<'o> {
     out: &'o mut Vec<u8>,
     key: &'o [u8],
     name: &'static [u8],
-    /// Words of one element.
+    /// Arguments per element.
     width: usize,
     words: Vec<Vec<u8>>,
 }

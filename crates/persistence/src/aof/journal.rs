@@ -1,8 +1,9 @@
-//! The files of a log, written in an order that survives crashes and failing disks.
+//! Manages the AOF's files, ordering writes to survive crashes and disk errors.
 //!
-//! The manifest names only files that are there, and files are removed only when no manifest that a
-//! crash could leave names them. A log that cannot be trusted any more (a sync failed) is left as it is
-//! and begun anew beside: a new base, and an increment that has a temporary name until that is complete.
+//! The manifest lists only existing files, and a file is removed only when no manifest that could
+//! survive a crash lists it. After a failed fsync the AOF is left untouched and a new one is
+//! started beside it: a new base, and an increment that has a temporary name until the base is
+//! complete.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -21,36 +22,36 @@ pub enum OpenError {
     Manifest(#[from] ManifestError),
 }
 
-/// An append-only log on a disk.
+/// A multi-part AOF on a disk.
 pub struct Journal {
     disk: Arc<dyn Disk>,
     names: FileNames,
-    /// As its file shows it.
+    /// The current contents of the manifest file.
     manifest: Manifest,
-    /// Whether a crash leaves this manifest, too.
+    /// Whether this manifest is known to survive a crash.
     is_certain: bool,
     open: Option<Increment>,
 }
 
-/// The increment that is written to.
+/// The increment open for appending.
 struct Increment {
     sink: Box<dyn FileSink>,
-    /// Its number; none while it has a temporary name.
+    /// The sequence number; `None` while the file has a temporary name.
     sequence: Option<u64>,
     bytes: u64,
-    /// A sync failed, or half a write could not be taken back: nothing in it counts from there on.
+    /// An fsync failed, or a partial write could not be rolled back. Later contents are unreliable.
     broken: bool,
 }
 
 fn broken() -> io::Error {
-    io::Error::other("the file cannot be relied on since an earlier error")
+    io::Error::other("the file is unreliable after an earlier error")
 }
 
 impl Journal {
-    /// The log of this name, as its manifest tells it; one without a manifest is empty.
+    /// Opens the AOF by reading its manifest. A missing manifest means an empty AOF.
     ///
     /// # Errors
-    /// When there is a manifest that cannot be read or understood.
+    /// If the manifest exists but cannot be read or parsed.
     pub fn open(disk: Arc<dyn Disk>, names: FileNames) -> Result<Journal, OpenError> {
         let manifest = match read(&*disk, &names.manifest()) {
             Ok(bytes) => Manifest::parse(&bytes)?,
@@ -60,13 +61,13 @@ impl Journal {
         Ok(Journal { disk, names, manifest, is_certain: true, open: None })
     }
 
-    /// Which files there are.
+    /// The current manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Says that the log begins with the single file of an older Redis, which is to be moved into the
-    /// folder next: whenever that is interrupted, it can go on.
+    /// Records a pre-7 Redis single-file AOF as the base. The caller then moves the file into the
+    /// directory; an interrupted upgrade can be resumed.
     ///
     /// # Errors
     /// When the disk fails.
@@ -74,15 +75,15 @@ impl Journal {
         self.write_manifest(Manifest::of_old_style(&self.names))
     }
 
-    /// Goes on in the last increment, or begins the first one after a base.
+    /// Reopens the last increment, or starts the first one after a base.
     ///
     /// # Errors
     /// When the disk fails.
     ///
     /// # Panics
-    /// When there is neither: such a log is begun anew.
+    /// If there is neither. An empty AOF needs a rewrite instead.
     pub fn resume(&mut self) -> io::Result<()> {
-        assert!(!self.manifest.is_empty(), "a log without files has nothing to go on with");
+        assert!(!self.manifest.is_empty(), "cannot resume an AOF without files");
         let Some(last) = self.manifest.increments.last().cloned() else {
             return self.begin_increment(&[]).map(|_first| ());
         };
@@ -92,22 +93,22 @@ impl Journal {
         Ok(())
     }
 
-    /// Whether something can be appended.
+    /// Whether an increment is open for appending.
     pub fn is_open(&self) -> bool {
         self.open.is_some()
     }
 
-    /// Whether what is appended now counts only once a base is complete.
+    /// Whether appended data becomes valid only once a base is installed.
     pub fn is_provisional(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.sequence.is_none())
     }
 
-    /// Whether only beginning anew helps.
+    /// Whether the AOF must be rewritten from scratch.
     pub fn is_broken(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.broken)
     }
 
-    /// Bytes of the increment that is written to.
+    /// Size of the open increment, in bytes.
     pub fn increment_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.bytes)
     }
@@ -115,8 +116,8 @@ impl Journal {
     /// Appends whole commands.
     ///
     /// # Errors
-    /// When not all of it could be written. What was is taken back then; the same bytes can be tried
-    /// again, unless the log [is broken](Journal::is_broken).
+    /// If the write fails. A partial write is rolled back, and the same bytes can be retried unless
+    /// the AOF [is broken](Journal::is_broken).
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let open = self.open.as_mut().expect("a log is open while it is appended to");
         if open.broken {
@@ -144,13 +145,13 @@ impl Journal {
         synced
     }
 
-    /// Ends the present increment and begins the one that follows a snapshot which has just begun;
-    /// `head` is its beginning. Gives its number, for [`Journal::install_base`].
+    /// Rotates to a new increment, starting with `head`, for the writes after a snapshot that has
+    /// just begun. Returns its sequence number, for [`Journal::install_base`].
     ///
     /// # Errors
-    /// When the disk fails. The present increment goes on then, if it is not broken.
+    /// On an I/O error. The current increment stays in use unless it is broken.
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<u64> {
-        // Behind it there may be no gap.
+        // Fsync first, so that a crash leaves no gap between increments.
         self.sync()?;
         let part = self.manifest.next_increment(&self.names);
         self.make_way(&part.name)?;
@@ -160,18 +161,18 @@ impl Journal {
         self.disk.sync_names()?;
         let mut manifest = self.manifest.clone();
         manifest.increments.push(part.clone());
-        // If this fails at its last step, both manifests may be what a crash leaves: the present
-        // increment goes on, and an empty one behind it does no harm.
+        // If the last step fails, a crash may leave either manifest. The current increment stays in
+        // use, and an empty one after it is harmless.
         self.write_manifest(manifest)?;
         let sequence = Some(part.sequence);
         self.open = Some(Increment { sink, sequence, bytes: head.len() as u64, broken: false });
         Ok(part.sequence)
     }
 
-    /// Leaves the log as it is and begins a new one beside it, whose base is still to come.
+    /// Starts a new AOF beside the existing one. Its base is installed later.
     ///
     /// # Errors
-    /// When the disk fails; nothing is open then.
+    /// On an I/O error. No increment is open afterwards.
     pub fn begin_anew(&mut self, head: &[u8]) -> io::Result<()> {
         self.close();
         let name = self.names.increment_temporary();
@@ -183,35 +184,35 @@ impl Journal {
         Ok(())
     }
 
-    /// Closes the log. An increment without a base goes; one with a base is made durable.
+    /// Closes the AOF. A provisional increment is removed; any other is fsynced.
     pub fn close(&mut self) {
         if let Some(mut open) = self.open.take() {
             if open.sequence.is_none() {
-                // If it remains, the next one of this name empties it.
+                // A leftover file is replaced when the name is next used.
                 let _remains = self.disk.remove(&self.names.increment_temporary());
             } else if !open.broken {
-                // Nobody relies on what is new in it: who does has synced it.
+                // Best effort: callers that need durability have already fsynced.
                 let _unknown = open.sink.sync();
             }
         }
     }
 
-    /// What the next base is to be called. It has to be complete, durable and under this name when it
+    /// The name of the next base. The file must be complete and durable under this name before it
     /// is installed.
     pub fn next_base(&self, format: BaseFormat) -> Part {
         self.manifest.next_base(&self.names, format)
     }
 
-    /// Number of the increment that is written to, if it has one.
+    /// Sequence number of the open increment, if it has one.
     pub fn increment(&self) -> Option<u64> {
         self.open.as_ref().and_then(|open| open.sequence)
     }
 
-    /// Puts a base in the place of everything before increment `from` (before the one that is written
-    /// to, if that is provisional; of everything, if the log is closed).
+    /// Installs a base that replaces everything before increment `from`. With a provisional
+    /// increment it replaces everything before that one; with a closed AOF, everything.
     ///
     /// # Errors
-    /// When the disk fails. What there was counts on; a provisional increment is broken.
+    /// On an I/O error. The previous files remain valid; a provisional increment is marked broken.
     pub fn install_base(&mut self, base: Part, from: Option<u64>) -> io::Result<()> {
         let mut manifest = self.manifest.clone();
         if !self.is_provisional() {
@@ -238,12 +239,12 @@ impl Journal {
         Ok(())
     }
 
-    /// The files that are not needed any more, whatever happens.
+    /// Obsolete files that are safe to remove even if a crash follows.
     pub fn removable(&self) -> &[Part] {
         if self.is_certain { &self.manifest.history } else { &[] }
     }
 
-    /// Forgets files that are not needed any more. They have been removed.
+    /// Drops removed files from the manifest's history.
     ///
     /// # Errors
     /// When the disk fails.
@@ -253,8 +254,8 @@ impl Journal {
         self.write_manifest(manifest)
     }
 
-    /// Removes what an attempt that failed has left under a name: a file that was emptied after a failed
-    /// sync may not be trusted like a new one.
+    /// Removes a file left by a failed attempt. After a failed fsync, a truncated file is not as
+    /// trustworthy as a new one.
     fn make_way(&self, name: &str) -> io::Result<()> {
         match self.disk.remove(name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,19 +1,19 @@
-//! The manifest: which files an append-only log consists of, as Redis 7 writes it.
+//! The manifest that lists the files of an AOF, in the Redis 7 format.
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b     the data set as it was at the last rewrite
-//! file appendonly.aof.1.incr.aof seq 1 type h     not needed any more, to be removed
-//! file appendonly.aof.2.incr.aof seq 2 type i     what happened since, in this order
+//! file appendonly.aof.1.incr.aof seq 1 type h     obsolete, to be removed
+//! file appendonly.aof.2.incr.aof seq 2 type i     later writes, in order
 //! ```
 
 use std::fmt::Write;
 
 use slotward_config::{plain_text, quote_word, split_words};
 
-/// A longer line is refused, as Redis does.
+/// Maximum line length, as in Redis.
 const LINE_BYTES_MAX: usize = 1024;
 
-/// In which form a base is written.
+/// The format of a base file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BaseFormat {
     /// As an RDB file.
@@ -22,7 +22,7 @@ pub enum BaseFormat {
     Commands,
 }
 
-/// How the files of one log are called.
+/// The file names of one AOF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileNames {
     stem: String,
@@ -44,17 +44,17 @@ impl FileNames {
         format!("{}.manifest", self.stem)
     }
 
-    /// The manifest until it is complete.
+    /// Temporary name of a manifest that is being written.
     pub fn manifest_temporary(&self) -> String {
         format!("temp-{}.manifest", self.stem)
     }
 
-    /// An increment whose base is not there yet.
+    /// Temporary name of an increment whose base is not installed yet.
     pub fn increment_temporary(&self) -> String {
         format!("temp-{}.incr", self.stem)
     }
 
-    /// Whether a file is called like one that is not complete: whoever writes it gives it another name at the end.
+    /// Whether this is the name of a temporary file, which its writer renames on completion.
     pub fn is_temporary(&self, name: &str) -> bool {
         name.strip_prefix("temp-")
             .and_then(|rest| rest.strip_prefix(&self.stem))
@@ -74,33 +74,33 @@ impl FileNames {
     }
 }
 
-/// One file of a log.
+/// One file of an AOF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// Its name, without a folder.
+    /// The file name, without a directory.
     pub name: String,
-    /// Its number among those of its type.
+    /// The sequence number among files of its type.
     pub sequence: u64,
 }
 
-/// The files of a log.
+/// The files of an AOF.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// What everything begins with.
+    /// The base file, loaded first.
     pub base: Option<Part>,
-    /// What is to be removed.
+    /// Obsolete files awaiting removal.
     pub history: Vec<Part>,
-    /// What follows the base, in order.
+    /// The incremental files, in load order.
     pub increments: Vec<Part>,
 }
 
-/// Why a manifest is none; the words are Redis's.
+/// A manifest parse error. The messages match Redis's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why} (line {line}: '{text}')")]
 pub struct ManifestError {
-    /// What is wrong.
+    /// The error message.
     pub why: &'static str,
-    /// Number of the line, from 1.
+    /// The 1-based line number.
     pub line: usize,
     /// The line.
     pub text: String,
@@ -110,7 +110,7 @@ impl Manifest {
     /// Reads a manifest.
     ///
     /// # Errors
-    /// When it is not one that Redis would take.
+    /// If Redis would reject the manifest.
     pub fn parse(bytes: &[u8]) -> Result<Manifest, ManifestError> {
         let bytes = plain_text(bytes).map_err(|_| ManifestError {
             why: "The AOF manifest file is in UTF-16",
@@ -165,7 +165,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The manifest as its file holds it.
+    /// Serializes the manifest.
     pub fn render(&self) -> String {
         let base = self.base.iter().map(|part| (part, 'b'));
         let history = self.history.iter().map(|part| (part, 'h'));
@@ -188,19 +188,19 @@ impl Manifest {
         self.base.iter().chain(&self.increments)
     }
 
-    /// A base that would follow the present one.
+    /// The base with the next sequence number.
     pub fn next_base(&self, names: &FileNames, format: BaseFormat) -> Part {
         let sequence = self.base.as_ref().map_or(0, |base| base.sequence) + 1;
         Part { name: names.base(sequence, format), sequence }
     }
 
-    /// An increment that would follow the last one.
+    /// The increment with the next sequence number.
     pub fn next_increment(&self, names: &FileNames) -> Part {
         let sequence = self.increments.last().map_or(0, |last| last.sequence) + 1;
         Part { name: names.increment(sequence), sequence }
     }
 
-    /// Puts a new base in the place of the old one and of the increments before number `from`.
+    /// Replaces the old base, and the increments before sequence `from`, with a new base.
     pub fn replace_base(&mut self, base: Part, from: u64) {
         let index = self.increments.partition_point(|part| part.sequence < from);
         let covered = self.increments.drain(..index).chain(self.base.replace(base));
@@ -212,8 +212,8 @@ impl Manifest {
         self.history = history;
     }
 
-    /// Whether the single file of an older Redis is to be taken over: it is there, and the log has
-    /// nothing yet, or was about to take it over when the process ended.
+    /// Whether to adopt a pre-7 Redis single-file AOF: it exists, and the manifest is empty or an
+    /// earlier upgrade was interrupted.
     pub fn takes_over(&self, names: &FileNames, old_is_there: bool, moved_is_there: bool) -> bool {
         let began = self.increments.is_empty()
             && self.base.as_ref().is_some_and(|base| base.name == names.old_style())
@@ -221,7 +221,7 @@ impl Manifest {
         old_is_there && (self.is_empty() || began)
     }
 
-    /// The manifest that takes over the single file of an older Redis.
+    /// A manifest whose base is a pre-7 Redis single-file AOF.
     pub fn of_old_style(names: &FileNames) -> Manifest {
         let base = Part { name: names.old_style().to_owned(), sequence: 1 };
         Manifest { base: Some(base), ..Manifest::default() }

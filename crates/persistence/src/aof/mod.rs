@@ -1,4 +1,4 @@
-//! The append-only log: a base, the commands that followed it, and the manifest that names both.
+//! The AOF: a base, the increments that follow it, and the manifest that lists them.
 
 mod check;
 mod content;

@@ -1,24 +1,24 @@
-//! When a log is synced, and when it is rewritten.
+//! Fsync policy and automatic rewrite scheduling for the AOF.
 
 use slotward_types::Millis;
 
-/// Failures in a row after which automatic rewrites wait.
+/// Consecutive failures after which automatic rewrites back off.
 const FAILURES_FREE: u32 = 3;
 const MINUTE_MS: u64 = 60_000;
 
-/// When what was written is made durable (`appendfsync`).
+/// The fsync policy (`appendfsync`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// Before anybody hears that it happened.
+    /// Before the write is acknowledged.
     Always,
     /// Once a second.
     EverySecond,
-    /// When the system likes.
+    /// Left to the operating system.
     Never,
 }
 
 impl SyncPolicy {
-    /// What a word of the setting means.
+    /// Parses the setting's value.
     pub fn from_word(word: &str) -> SyncPolicy {
         match word {
             "always" => SyncPolicy::Always,
@@ -28,18 +28,17 @@ impl SyncPolicy {
     }
 }
 
-/// When a log has grown enough to be rewritten.
+/// Thresholds that trigger an automatic rewrite.
 #[derive(Debug, Clone, Copy)]
 pub struct GrowthLimits {
-    /// Growth since the last rewrite, in per cent of the size after it; 0 for never.
+    /// Growth as a percentage of the size after the last rewrite; 0 disables rewrites.
     pub percentage: u64,
-    /// Below this size it does not matter.
+    /// Minimum size for an automatic rewrite.
     pub bytes_min: u64,
 }
 
 impl GrowthLimits {
-    /// Whether a log of this size, which had `bytes_before` after the last rewrite, is to be
-    /// rewritten.
+    /// Whether an AOF of this size needs a rewrite. `bytes_before` is its size after the last one.
     pub fn are_exceeded(&self, bytes: u64, bytes_before: u64) -> bool {
         let growth = bytes.saturating_sub(bytes_before.max(1));
         self.percentage > 0
@@ -49,7 +48,7 @@ impl GrowthLimits {
     }
 }
 
-/// Keeps automatic rewrites from failing all the time: each leaves another increment behind.
+/// Exponential backoff for automatic rewrites, since each failure leaves another increment behind.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Retries {
     failures: u32,
@@ -60,19 +59,19 @@ pub struct Retries {
 /// Whether an automatic rewrite may begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// It may.
+    /// The rewrite may start.
     Allowed,
-    /// Not yet.
+    /// Still backing off.
     TooEarly,
-    /// Not yet, and this is the first time that it is said.
+    /// A backoff period starts now.
     Delayed {
-        /// For how long.
+        /// The length of the backoff.
         minutes: u64,
     },
 }
 
 impl Retries {
-    /// Notes how a rewrite ended.
+    /// Records the outcome of a rewrite.
     pub fn on_end(&mut self, succeeded: bool) {
         if succeeded {
             *self = Retries::default();
@@ -81,12 +80,12 @@ impl Retries {
         }
     }
 
-    /// How many failed since the last that did not.
+    /// Number of consecutive failures.
     pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// Asked when a rewrite is due.
+    /// Checks whether a due rewrite may start.
     pub fn ask(&mut self, now: Millis) -> Retry {
         if self.failures < FAILURES_FREE {
             return Retry::Allowed;

@@ -1,4 +1,4 @@
-//! A server with a log, on a disk that does its worst: whatever was acknowledged is there afterwards.
+//! Fault injection tests: acknowledged writes survive any disk error or crash.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::disk::{Disk, FileSource};
 use crate::memory::{Fault, MemoryDisk};
 use crate::replace::Replacement;
 
-/// Bytes of one write: its number.
+/// Size of one write, which holds its sequence number.
 const WRITE_BYTES: usize = 5;
 
 fn names() -> FileNames {
@@ -22,20 +22,20 @@ fn bytes(writes: Range<usize>) -> Vec<u8> {
     writes.flat_map(|number| format!("{number:05}").into_bytes()).collect()
 }
 
-/// A server that writes numbers, syncs always, and rewrites its log when told to.
+/// A model server that writes numbers, fsyncs every write, and rewrites its AOF on request.
 struct Server {
     disk: MemoryDisk,
     journal: Journal,
     /// Writes that were executed.
     written: usize,
-    /// Those of them that were appended, or that a snapshot has which just began.
+    /// Writes that were appended, or are covered by a snapshot that has just begun.
     appended: usize,
-    /// Those that a client was told of.
+    /// Writes that were acknowledged to a client.
     acknowledged: usize,
 }
 
 impl Server {
-    /// Starts with what the disk has; every write that is there must be one that was executed.
+    /// Recovers from the disk. Every recovered write must have been executed.
     fn start(disk: &MemoryDisk) -> Server {
         let shared = Arc::new(disk.clone());
         let mut journal = Journal::open(shared, names()).expect("the manifest is whole");
@@ -52,7 +52,7 @@ impl Server {
     fn write(&mut self, count: usize) {
         self.written += count;
         if !self.journal.is_open() || self.journal.is_broken() {
-            // What failed is not relied on. A client whose write waits is told nothing.
+            // After a failure, pending writes stay unacknowledged.
             let _later = self.begin_anew();
             return;
         }
@@ -100,7 +100,7 @@ impl Server {
         let from = self.journal.begin_increment(&[])?;
         let base = self.base(self.written);
         self.write(2);
-        // The log may have been begun anew meanwhile: then this snapshot is nobody's.
+        // If the AOF was restarted in the meantime, this snapshot is obsolete.
         if self.journal.increment() == Some(from) {
             self.journal.install_base(base?, Some(from))?;
         }
@@ -115,7 +115,7 @@ impl Server {
     }
 }
 
-/// Everything that the log has, as a start reads it.
+/// Reads the whole AOF, as at startup.
 fn load(disk: &MemoryDisk, journal: &Journal) -> Vec<u8> {
     let mut all = Vec::new();
     for part in journal.manifest().parts() {

@@ -1,4 +1,4 @@
-//! Whole failovers, told as stories and under random faults.
+//! End-to-end failover tests: fixed scenarios and random faults.
 
 mod world;
 
@@ -212,8 +212,7 @@ fn servers_that_went_astray_are_set_right() {
     assert_eq!(world.agreed_master(), Some(0));
 }
 
-/// Servers and sentinels die and come back, are cut off from each other, and somebody keeps ordering
-/// failovers.
+/// Runs with random crashes, restarts, partitions and manual failovers.
 fn troubled(seed: u64, votes_for_all: bool) -> World {
     let mut world = World::new(seed, 3 + 2 * (seed as usize % 2), 4);
     world.latency_max = 1 + 20 * (seed % 4);
@@ -226,7 +225,7 @@ fn troubled(seed: u64, votes_for_all: bool) -> World {
     world
 }
 
-/// In each epoch one server at most is promoted; left alone, all come together again.
+/// At most one server is promoted per epoch, and the group converges once the faults stop.
 #[test]
 fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
     let (mut promotions, mut elections) = (0, 0);
@@ -245,7 +244,7 @@ fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
     assert!(promotions > 200 && elections >= promotions, "{promotions} {elections}");
 }
 
-/// The world above notices when the rule of one vote per epoch is broken.
+/// The simulation detects a violation of one vote per epoch.
 #[test]
 fn two_votes_in_one_epoch_are_noticed() {
     let broken = |seed| std::panic::catch_unwind(|| troubled(seed, true)).is_err();

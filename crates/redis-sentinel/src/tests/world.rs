@@ -1,4 +1,4 @@
-//! Sentinels, servers and the wires between them, in one thread and under a seed.
+//! A deterministic, single-threaded simulation of sentinels, servers and the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +23,13 @@ pub(super) fn settings() -> Settings {
     }
 }
 
-/// A server, as far as a sentinel can tell.
+/// The server state that a sentinel can observe.
 pub(super) struct Server {
     up: bool,
     run: u32,
     pub(super) follows: Option<Address>,
     pub(super) priority: u32,
-    /// How far behind the master it stays.
+    /// Its replication lag.
     pub(super) behind: u64,
     offset: u64,
 }
@@ -39,7 +39,7 @@ pub(super) struct Sentinel {
     id: NodeId,
     monitor: Option<Monitor>,
     disk: Memory,
-    /// Breaks a rule: it votes for whoever asks.
+    /// Planted bug: votes for every candidate.
     pub(super) votes_for_all: bool,
 }
 
@@ -53,7 +53,7 @@ impl Sentinel {
     }
 }
 
-/// Who can be at the end of a wire: servers and sentinels by number.
+/// A network endpoint: a server or sentinel, by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Server(usize),
@@ -73,24 +73,24 @@ pub(super) struct World {
     pub(super) now: Millis,
     pub(super) servers: Vec<Server>,
     pub(super) sentinels: Vec<Sentinel>,
-    /// When, in which order, for which sentinel.
+    /// Pending deliveries, with time, sequence number and sentinel.
     queue: BTreeMap<(Millis, u64), (usize, Delivery)>,
     queued: u64,
-    /// Connections of sentinels: where they lead, and whether they listen.
+    /// The sentinels' connections: destination, and whether subscribed.
     links: BTreeMap<(usize, LinkId), (Place, bool)>,
-    /// How long a message takes at most; between two places it is always the same.
+    /// Maximum message latency. It is constant for each pair of endpoints.
     pub(super) latency_max: u64,
-    /// Pairs that do not reach each other.
+    /// Partitioned pairs.
     cuts: BTreeSet<(Place, Place)>,
     random: u64,
-    /// Who said what: sentinel, channel, message.
+    /// Emitted events: sentinel, channel, message.
     pub(super) said: Vec<(usize, &'static str, String)>,
-    /// Who became master in which epoch.
+    /// Promotions and their epochs.
     promoted: BTreeMap<u64, Address>,
 }
 
 impl World {
-    /// So many sentinels that know the address of the first server, which the others follow.
+    /// Creates sentinels that monitor the first server, with the other servers as its replicas.
     pub(super) fn new(seed: u64, sentinels: usize, servers: usize) -> World {
         let server = |index: usize| Server {
             up: true,
@@ -172,7 +172,7 @@ impl World {
         self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a))
     }
 
-    /// Calls a sentinel and does what it wants done.
+    /// Calls a sentinel's monitor and executes its effects.
     pub(super) fn with<T>(&mut self, index: usize, call: impl FnOnce(&mut Monitor) -> T) -> T {
         let monitor = self.sentinels[index].monitor();
         let result = call(monitor);
@@ -213,12 +213,12 @@ impl World {
             | Delivery::Message(link, _)
             | Delivery::Closed(link) => *link,
         };
-        // What goes over one connection keeps its order.
+        // Messages on one connection stay in order.
         let latency = 1 + (link.0 * 31 + index as u64 * 17) % self.latency_max;
         self.queue.insert((self.now + Millis(latency), self.queued), (index, delivery));
     }
 
-    /// Lets time pass.
+    /// Advances simulated time.
     pub(super) fn run(&mut self, span: Millis) {
         let end = self.now + span;
         while self.now < end {
@@ -229,7 +229,7 @@ impl World {
                 let (index, delivery) = entry.remove();
                 self.deliver(index, delivery);
             }
-            // Each has its own moments.
+            // The sentinels' ticks are staggered.
             let to_tick = |index: usize| (50 - (self.now.0 + 17 * index as u64) % 50) % 50;
             let indices = 0..self.sentinels.len();
             let due: Vec<usize> = indices.clone().filter(|index| to_tick(*index) == 0).collect();
@@ -405,7 +405,7 @@ impl World {
         }
     }
 
-    /// Something goes wrong, or right again, or somebody orders a failover.
+    /// Injects or repairs a random fault, or requests a manual failover.
     pub(super) fn fault(&mut self) {
         let server = self.chance(self.servers.len() as u64) as usize;
         let sentinel = self.chance(self.sentinels.len() as u64) as usize;
@@ -422,14 +422,14 @@ impl World {
             5 => self.cuts.clear(),
             6 if self.sentinels[sentinel].monitor.is_some() => {
                 let now = self.now;
-                // Refused, if there is one already or nobody can be promoted.
+                // Refused if one is in progress or no replica is eligible.
                 let _ = self.with(sentinel, |monitor| monitor.fail_over(now, GROUP));
             }
             _ => self.heal(),
         }
     }
 
-    /// Everything runs and reaches everything.
+    /// Starts all stopped processes and heals all partitions.
     pub(super) fn heal(&mut self) {
         self.cuts.clear();
         for index in 0..self.servers.len() {
@@ -444,7 +444,7 @@ impl World {
         }
     }
 
-    /// The server that all running sentinels take for the master, if they do and it is one.
+    /// Returns the master on which all running sentinels agree, if it has the master role.
     pub(super) fn agreed_master(&self) -> Option<usize> {
         let running = self.sentinels.iter().filter_map(|sentinel| sentinel.monitor.as_ref());
         let mut told =
@@ -454,7 +454,7 @@ impl World {
         (agreed && self.servers[first].follows.is_none()).then_some(first)
     }
 
-    /// Whether they agree and everybody else follows that master.
+    /// Whether the sentinels agree and all other servers replicate from that master.
     pub(super) fn is_settled(&self) -> bool {
         let Some(master) = self.agreed_master() else { return false };
         let follows = |server: &Server| self.server_at(server.follows.as_ref()) == Some(master);
@@ -462,7 +462,7 @@ impl World {
         others.all(|(_, server)| follows(server))
     }
 
-    /// What was said last.
+    /// The most recent events.
     pub(super) fn tail(&self) -> &[(usize, &'static str, String)] {
         &self.said[self.said.len().saturating_sub(80)..]
     }

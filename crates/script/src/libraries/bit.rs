@@ -24,7 +24,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
 
 /// The lowest 32 bits of an argument, which is rounded to an integer first.
 fn bits(stack: Stack<'_>, argument: c_int) -> u32 {
-    // Behind this sum the lowest bit of the mantissa stands for 1, for negative numbers too.
+    // After adding this, the lowest mantissa bit has weight 1, for negative numbers too.
     const ALIGN: f64 = 6_755_399_441_055_744.0; // 2^52 + 2^51
     let bits = (stack.number(argument) + ALIGN).to_bits() as u32;
     if bits == 0 && !stack.is_number(argument) {
@@ -40,7 +40,7 @@ fn returns(stack: Stack<'_>, bits: u32) -> c_int {
 
 fn fold(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
     let first = bits(stack, 1);
-    // From the last one, as there: which bad argument is complained about follows from it.
+    // Iterate in reverse like Redis: the order determines which bad argument is reported.
     let all = (2..=stack.top()).rev().fold(first, |all, next| operation(all, bits(stack, next)));
     returns(stack, all)
 }
@@ -54,7 +54,7 @@ fn tohex(stack: Stack<'_>) -> c_int {
     let mut value = bits(stack, 1);
     let count = if stack.kind(2) == Kind::None { 8 } else { bits(stack, 2).cast_signed() };
     let digits = if count < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
-    // The smallest number has no positive counterpart (CVE-2024-31449).
+    // `i32::MIN` cannot be negated (CVE-2024-31449).
     let count = count.unsigned_abs().min(8) as usize;
     let mut text = [0; 8];
     for place in text[..count].iter_mut().rev() {

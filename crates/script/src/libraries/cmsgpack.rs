@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack, without its extensions and without a difference of strings and bytes.
+//! `cmsgpack`: MessagePack without extension types or a separate binary type.
 
 use std::ffi::c_int;
 
@@ -11,7 +11,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     (c"unpack_limit", function(unpack_limit)),
 ];
 
-/// Tables this deep are packed as nil, so that one which contains itself has an end.
+/// Tables at this depth are packed as nil, so that cycles terminate.
 const DEPTH_MAX: u32 = 16;
 
 fn pack(stack: Stack<'_>) -> c_int {
@@ -40,7 +40,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Packs the value on top and drops it.
+    /// Packs and pops the top value.
     fn value(&mut self, depth: u32) {
         let stack = self.stack;
         self.turns.spend(stack, 1);
@@ -63,7 +63,7 @@ impl Writer<'_> {
         self.bytes.extend(bytes);
     }
 
-    /// A count in 16 bits behind `marker`, or in 32 behind the marker after it.
+    /// Writes `marker` and a 16-bit count, or `marker + 1` and a 32-bit count.
     fn count(&mut self, count: usize, marker: u8) {
         match u16::try_from(count) {
             Ok(count) => {
@@ -78,7 +78,7 @@ impl Writer<'_> {
     }
 
     fn number(&mut self, number: f64) {
-        // 2^63 itself has no room, though the conversion of the largest integer gives it back.
+        // 2^63 does not fit in an `i64`, although it survives the saturating round trip.
         if number < 9_223_372_036_854_775_808.0 && number as i64 as f64 == number {
             return self.integer(number as i64);
         }
@@ -137,7 +137,7 @@ impl Writer<'_> {
     }
 }
 
-/// The length of the table on top if its keys are the numbers from 1 on without a hole.
+/// Returns the length of the top table if its keys are exactly `1..=n`.
 fn list_len(stack: Stack<'_>) -> Option<usize> {
     let (mut count, mut highest) = (0, 0.0);
     stack.push_nil();
@@ -177,14 +177,14 @@ fn unpack_limit(stack: Stack<'_>) -> c_int {
     unpack(stack, limit, offset)
 }
 
-/// Unpacks at most `limit` values from `offset` on, behind the offset that comes next: -1 at the
-/// end. Without limit and offset there are all values and nothing before them.
+/// Unpacks up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end).
+/// If both are 0, returns all values and no offset.
 fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
     let data = stack.check_bytes(1);
     let len = data.len() as c_int;
     let all = limit == 0 && offset == 0;
     if limit < 0 || offset < 0 {
-        // It names the length where the limit is meant.
+        // Like Redis, the message reports the length instead of the limit.
         let offset = offset as c_int;
         stack.raise(format_args!(
             "Invalid request to unpack with offset of {offset} and limit of {len}."
@@ -214,25 +214,25 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
     count as c_int + 1
 }
 
-/// A table that is being filled. It lies on Lua's stack, under its last key if it is a map.
+/// A table being filled. It is on the Lua stack, below its current key if it is a map.
 #[derive(Clone, Copy)]
 struct Level {
-    /// How many values are still to come; in a map, keys and what belongs to them.
+    /// Number of items left to read; in a map, both keys and values count.
     missing: u64,
-    /// The place of the next value in a list.
+    /// The next array index.
     index: Option<c_int>,
 }
 
 struct Reader<'a> {
     stack: Stack<'a>,
     rest: &'a [u8],
-    /// Tables in tables: no recursion, because the input decides how deep they go.
+    /// The open tables. An explicit stack avoids recursion to an input-controlled depth.
     levels: Buffer<'a, Level>,
     turns: Turns,
 }
 
 impl<'a> Reader<'a> {
-    /// Pushes the next value, with all that is in it.
+    /// Pushes the next value, including nested values.
     fn value(&mut self) {
         loop {
             self.turns.spend(self.stack, 1);
@@ -244,7 +244,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Puts the value on top where it belongs; true if that is no table.
+    /// Stores the top value in its parent. Returns true once the top-level value is complete.
     fn complete(&mut self) -> bool {
         while let Some(level) = self.levels.last_mut() {
             level.missing -= 1;
@@ -262,7 +262,7 @@ impl<'a> Reader<'a> {
         true
     }
 
-    /// Pushes a value. Of a table only the beginning: what it is to contain follows.
+    /// Pushes one item. A table is pushed empty; its contents follow.
     fn item(&mut self) -> Option<Level> {
         let stack = self.stack;
         if !stack.has_room(2) {
@@ -278,7 +278,7 @@ impl<'a> Reader<'a> {
             0xcc => stack.push_number(u8::from_be_bytes(self.take()).into()),
             0xcd => stack.push_number(u16::from_be_bytes(self.take()).into()),
             0xce => stack.push_number(u32::from_be_bytes(self.take()).into()),
-            // The upper half of the unsigned ones comes out negative.
+            // Unsigned values above `i64::MAX` wrap to negative.
             0xcf | 0xd3 => stack.push_number(i64::from_be_bytes(self.take()) as f64),
             0xd0 => stack.push_number(i8::from_be_bytes(self.take()).into()),
             0xd1 => stack.push_number(i16::from_be_bytes(self.take()).into()),
@@ -324,7 +324,7 @@ impl<'a> Reader<'a> {
         self.rest = rest;
     }
 
-    // Neither table is made as large as its length says: that is the input's word.
+    // Tables are not preallocated: the length is untrusted input.
     fn list(&mut self, len: u32) -> Level {
         self.stack.push_table();
         Level { missing: len.into(), index: Some(1) }

@@ -1,4 +1,4 @@
-//! `struct`: values laid out in bytes as C does it, by a format.
+//! `struct`: packs and unpacks C-style binary layouts described by a format string.
 //!
 //! | Option | Meaning | | Option | Meaning |
 //! |---|---|---|---|---|
@@ -7,7 +7,7 @@
 //! | `b` `h` `l` `B` `H` `L` | signed, unsigned integers | | `cn` | `n` bytes; `c0`: see below |
 //! | `in` `In` `T` | with `n` bytes; a size | | `s` | bytes up to a zero byte |
 //!
-//! `c0` packs a whole string, and unpacks as many bytes as the value before it says.
+//! `c0` packs a whole string; when unpacking, it takes its length from the previous value.
 
 use std::ffi::c_int;
 
@@ -16,10 +16,10 @@ use super::stack::{Buffer, Entry, Room, Stack, function};
 pub(super) const FUNCTIONS: &[Entry] =
     &[(c"pack", function(pack)), (c"unpack", function(unpack)), (c"size", function(size))];
 
-/// The longest integer, in bytes. Those beyond 8 are filled with zeros and mean nothing.
+/// Maximum integer size in bytes. Bytes beyond 8 are zero padding.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// What `!` aligns to when it is not followed by a number.
+/// Default alignment of `!`.
 const ALIGNMENT: usize = 8;
 
 /// Reads a format, option by option.
@@ -30,7 +30,7 @@ struct Format<'a> {
     align: usize,
 }
 
-/// One option: its letter and how many bytes it stands for, if that is fixed.
+/// A format option: its letter and its size in bytes, if fixed.
 #[derive(Clone, Copy)]
 struct Item {
     letter: u8,
@@ -65,7 +65,7 @@ impl<'a> Format<'a> {
         size
     }
 
-    /// The number that follows, which C has to be able to hold in an `int` (CVE-2020-14147).
+    /// Parses the option's number, which must fit in a C `int` (CVE-2020-14147).
     fn number(&mut self) -> Option<usize> {
         let mut number = None;
         while let [digit @ b'0'..=b'9', rest @ ..] = self.text {
@@ -79,17 +79,17 @@ impl<'a> Format<'a> {
         number.map(|number| number.unsigned_abs() as usize)
     }
 
-    /// How many bytes of padding an item needs at `position`.
+    /// Returns the padding that an item needs at `position`.
     fn padding(&self, item: Item, position: usize) -> usize {
         if item.size == 0 || item.letter == b'c' {
             return 0;
         }
         let size = item.size.min(self.align);
-        // Sizes are meant to be powers of two; what others give is what scripts have always got.
+        // Assumes a power of two; the result for other sizes is kept for compatibility.
         size.wrapping_sub(position & (size - 1)) & (size - 1)
     }
 
-    /// Takes an option that stands for no value.
+    /// Applies an option that has no associated value.
     fn control(&mut self, letter: u8) {
         match letter {
             b' ' => {}
@@ -106,7 +106,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// Bytes of a value in the order that the format asks for.
+    /// Converts between little endian and the format's byte order.
     fn ordered<const SIZE: usize>(&self, mut little_endian: [u8; SIZE]) -> [u8; SIZE] {
         if self.big_endian {
             little_endian.reverse();
@@ -148,7 +148,7 @@ fn pack(stack: Stack<'_>) -> c_int {
                 let bytes = stack.check_bytes(argument);
                 let size = if item.size == 0 { bytes.len() } else { item.size };
                 if bytes.len() < size {
-                    // It names the argument behind the one that it means.
+                    // Like Redis, reports an argument number that is one too high.
                     stack.raise_argument(argument + 1, format_args!("string too short"));
                 }
                 packed.extend(&bytes[..size]);
@@ -248,7 +248,7 @@ fn size(stack: Stack<'_>) -> c_int {
             b'c' if item.size == 0 => {
                 stack.raise_argument(1, format_args!("option 'c0' has no fixed size"));
             }
-            // Letters that mean nothing are passed over here, and only here.
+            // Only `size` ignores unknown letters.
             letter if letter.is_ascii_alphanumeric() => {}
             letter => format.control(letter),
         }
@@ -258,18 +258,18 @@ fn size(stack: Stack<'_>) -> c_int {
     1
 }
 
-/// The bytes of a number that is cut to an integer, lowest first.
+/// Truncates a number to an integer and returns its little-endian bytes.
 fn integer_bytes(number: f64) -> [u8; 8] {
     if number < 0.0 { to_signed(number).to_le_bytes() } else { to_unsigned(number).to_le_bytes() }
 }
 
-/// What x86-64 makes of a double that becomes a signed integer: the lowest one if it has no room.
+/// Converts a double to a signed integer as x86-64 does: `i64::MIN` if out of range.
 fn to_signed(number: f64) -> i64 {
     let fits = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&number);
     if fits { number as i64 } else { i64::MIN }
 }
 
-/// The same for an unsigned integer, which is made of a signed one.
+/// The unsigned x86-64 conversion, built on [`to_signed`].
 fn to_unsigned(number: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     if number >= HALF {
@@ -279,7 +279,7 @@ fn to_unsigned(number: f64) -> u64 {
     }
 }
 
-/// The number that bytes stand for. Of more than 8, the lowest count.
+/// Decodes an integer. Only the 8 least significant bytes are used.
 fn integer(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
     let add = |all: u64, byte: &u8| all << 8 | u64::from(*byte);
     let value =
@@ -287,7 +287,7 @@ fn integer(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
     if !signed {
         return value as f64;
     }
-    // The shift goes round at 64, which decides what integers of more than 8 bytes come out as.
+    // The shift wraps at 64, which determines the result for integers wider than 8 bytes.
     let sign = u64::MAX.wrapping_shl((bytes.len() as u32 * 8).wrapping_sub(1));
     let extended = if value & sign == 0 { value } else { value | sign };
     extended.cast_signed() as f64

@@ -1,7 +1,7 @@
-//! The libraries that scripts find beside Lua's own: `cjson`, `cmsgpack`, `struct`, `bit`.
+//! The libraries available to scripts in addition to Lua's: `cjson`, `cmsgpack`, `struct`, `bit`.
 //!
-//! They behave as those of Redis do, texts of errors and oddities included, because scripts were
-//! written against them.
+//! They match Redis's behaviour, including error messages and quirks, because existing scripts
+//! depend on it.
 
 mod bit;
 mod cjson;
@@ -17,7 +17,7 @@ pub use cjson::SharedSettings;
 /// Makes the library tables `cjson`, `cmsgpack`, `struct`, `bit`. The caller puts them into the
 /// sandbox and makes them read-only.
 ///
-/// Functions of the global `string` that could run for ever are replaced.
+/// Also replaces the `string` functions whose run time is unbounded.
 pub fn tables(lua: &mlua::Lua) -> mlua::Result<Vec<(&'static str, mlua::Table)>> {
     stack::run::<()>(lua, |stack| {
         stack.get_field(stack::GLOBALS, c"string");

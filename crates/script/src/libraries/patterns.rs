@@ -1,13 +1,13 @@
 //! `string.find`, `match`, `gmatch` and `gsub`, as in Lua 5.1.
 //!
-//! Some patterns take for ever on a short text. Lua's own functions cannot be stopped meanwhile; these
-//! give a turn to whoever watches the script, who may also end it.
+//! Some patterns backtrack catastrophically on short input. Lua's own functions cannot be
+//! interrupted; these call the script's hook periodically, so it can yield or be killed.
 
 use std::ffi::c_int;
 
 use super::stack::{Buffer, Entry, Kind, Room, Stack, Turns, function, kept_by_function};
 
-/// Functions that take the places of those in the table `string`.
+/// Replacements for functions in the `string` table.
 pub(super) const FUNCTIONS: &[Entry] = &[
     (c"find", function(|stack| find(stack, true))),
     (c"match", function(|stack| find(stack, false))),
@@ -18,10 +18,10 @@ pub(super) const FUNCTIONS: &[Entry] = &[
 
 const CAPTURES_MAX: usize = 32;
 
-/// How deep a pattern may go; newer versions of Lua have the same limit.
+/// Maximum recursion depth; newer Lua versions have the same limit.
 const DEPTH_MAX: u32 = 200;
 
-/// What a pair of parentheses has matched.
+/// A capture group's match.
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
@@ -30,14 +30,14 @@ struct Capture {
 
 #[derive(Clone, Copy)]
 enum Length {
-    /// Its end is still to come.
+    /// Not closed yet.
     Open,
-    /// It is empty and stands for its place.
+    /// A position capture, `()`.
     Place,
     Bytes(usize),
 }
 
-/// What a capture comes to.
+/// The value of a capture.
 enum Piece<'a> {
     Bytes(&'a [u8]),
     Place(usize),
@@ -46,7 +46,7 @@ enum Piece<'a> {
 struct Matcher<'a> {
     stack: Stack<'a>,
     text: &'a [u8],
-    /// Ends at the first zero byte, as everywhere in C.
+    /// Terminated by the first NUL byte, as in C.
     pattern: &'a [u8],
     /// Whether the match has to begin where the search does.
     is_anchored: bool,
@@ -63,7 +63,7 @@ impl<'a> Matcher<'a> {
         Self { stack, text, pattern, is_anchored: false, captures, count: 0, depth: 0, turns }
     }
 
-    /// Takes `^` at the beginning of the pattern for an anchor, which it is not in `gmatch`.
+    /// Treats a leading `^` as an anchor. Not used for `gmatch`.
     fn anchored(mut self) -> Self {
         if let Some(rest) = self.pattern.strip_prefix(b"^") {
             (self.pattern, self.is_anchored) = (rest, true);
@@ -77,7 +77,7 @@ impl<'a> Matcher<'a> {
         self.rest(start, 0)
     }
 
-    /// Where the first match from `start` on begins and ends.
+    /// Returns the range of the first match at or after `start`.
     fn search(&mut self, mut start: usize) -> Option<(usize, usize)> {
         if self.is_anchored {
             return self.match_at(start).map(|end| (start, end));
@@ -95,24 +95,24 @@ impl<'a> Matcher<'a> {
         None
     }
 
-    /// The only byte that fits the item at `item`, if it stands for itself and comes once.
+    /// Returns the byte of the pattern item at `item` if it is a literal without a quantifier.
     fn literal(&self, item: usize) -> Option<u8> {
         let byte = self.byte(item);
         let is_literal = !b"\0^$*+?.([%-)".contains(&byte);
         (is_literal && !b"*+?-".contains(&self.byte(item + 1))).then_some(byte)
     }
 
-    /// Whether the text can go on at `at` with an item whose [`literal`](Self::literal) is this.
+    /// Whether an item with this [`literal`](Self::literal) can match at `at`.
     fn may_go_on(&self, at: usize, literal: Option<u8>) -> bool {
         literal.is_none() || self.text.get(at) == literal.as_ref()
     }
 
-    /// A byte of the pattern; zero behind its end.
+    /// Returns a pattern byte, or 0 past the end.
     fn byte(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
-    /// Matches the pattern from `item` on with the text from `at` on.
+    /// Matches `pattern[item..]` against `text[at..]`.
     fn rest(&mut self, at: usize, item: usize) -> Option<usize> {
         if self.depth == DEPTH_MAX {
             self.stack.raise(format_args!("pattern too complex"));
@@ -219,7 +219,7 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    /// `%b()`: up to the second byte that belongs to the first one at `at`.
+    /// `%b()`: matches up to the delimiter that balances the one at `at`.
     fn balanced(&mut self, at: usize, item: usize) -> Option<usize> {
         let (open, close) = (self.byte(item), self.byte(item + 1));
         if open == 0 || close == 0 {
@@ -239,7 +239,7 @@ impl<'a> Matcher<'a> {
         Some(at + end? + 2)
     }
 
-    /// `%f[set]`: where the set begins to fit. Returns what comes next in the pattern.
+    /// `%f[set]`: matches a transition into the set. Returns the index of the next pattern item.
     fn frontier(&self, at: usize, item: usize) -> Option<usize> {
         if self.byte(item) != b'[' {
             self.stack.raise(format_args!("missing '[' after '%f' in pattern"));
@@ -250,7 +250,7 @@ impl<'a> Matcher<'a> {
         (!self.in_set(before, item, end - 1) && self.in_set(here, item, end - 1)).then_some(end)
     }
 
-    /// `%1`: what a capture has matched, once more.
+    /// `%1`: matches a backreference.
     fn again(&self, at: usize, digit: u8) -> Option<usize> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
         let capture = self.captures[..self.count].get(index);
@@ -262,7 +262,7 @@ impl<'a> Matcher<'a> {
         self.text[at..].starts_with(found).then_some(at + len)
     }
 
-    /// Where the item ends that begins at `item`, without what says how often it may come.
+    /// Returns the end of the item that starts at `item`, excluding any quantifier.
     fn item_end(&self, item: usize) -> usize {
         let mut end = item + 1;
         match self.byte(item) {
@@ -276,7 +276,7 @@ impl<'a> Matcher<'a> {
                 if self.byte(end) == b'^' {
                     end += 1;
                 }
-                // The first one may be a bracket that ends nothing.
+                // A `]` in first position is a literal.
                 loop {
                     match self.byte(end) {
                         0 => self.stack.raise(format_args!("malformed pattern (missing ']')")),
@@ -292,7 +292,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the item from `item` to `end` fits the byte at `at`.
+    /// Whether the item `item..end` matches the byte at `at`.
     fn fits(&self, at: usize, item: usize, end: usize) -> bool {
         let Some(byte) = self.text.get(at) else { return false };
         match self.byte(item) {
@@ -327,7 +327,7 @@ impl<'a> Matcher<'a> {
         !is_wanted
     }
 
-    /// A capture of the match that goes from `start` to `end`; without any, that is the first.
+    /// Returns a capture of the match `start..end`. Without captures, index 0 is the whole match.
     fn piece(&self, index: usize, start: usize, end: usize) -> Piece<'a> {
         match self.captures[..self.count].get(index) {
             None if index == 0 => Piece::Bytes(&self.text[start..end]),
@@ -365,7 +365,7 @@ impl Capture {
     }
 }
 
-/// Whether a byte is in the class of a letter; a capital one has all others.
+/// Whether a byte is in a character class. An uppercase class is the complement.
 fn in_class(byte: u8, class: u8) -> bool {
     let fits = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
@@ -414,7 +414,7 @@ fn find(stack: Stack<'_>, tells_place: bool) -> c_int {
     matcher.push_pieces(matcher.count, start, end) + 2
 }
 
-/// `gmatch`: a function that finds the next match with each call.
+/// `gmatch`: returns an iterator over the matches.
 fn each(stack: Stack<'_>) -> c_int {
     stack.check_bytes(1);
     stack.check_bytes(2);
@@ -436,7 +436,7 @@ fn next(stack: Stack<'_>) -> c_int {
     matcher.push_pieces(matcher.count.max(1), start, end)
 }
 
-/// `gsub`: the text with matches replaced, and how many there were.
+/// `gsub`: returns the substituted string and the number of matches.
 fn replace(stack: Stack<'_>) -> c_int {
     let (text, pattern) = (stack.check_bytes(1), stack.check_text(2));
     let most = stack.optional_integer(4, text.len() as i64 + 1) as c_int;
@@ -454,7 +454,7 @@ fn replace(stack: Stack<'_>) -> c_int {
         count += 1;
         start = end;
         if end == first {
-            // Nothing was matched: the next byte stays and is passed over.
+            // Empty match: copy the next byte and advance.
             let Some(byte) = text.get(first) else { break };
             result.push(*byte);
             start += 1;
@@ -469,7 +469,7 @@ fn replace(stack: Stack<'_>) -> c_int {
     2
 }
 
-/// Adds what takes the place of a match, which the third argument tells.
+/// Appends the replacement for a match, as specified by the third argument.
 fn add_replacement(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: usize, end: usize) {
     let stack = matcher.stack;
     match stack.kind(3) {
@@ -495,12 +495,12 @@ fn add_replacement(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: us
     stack.pop(1);
 }
 
-/// Adds a text in which `%1` stands for the first capture.
+/// Appends a replacement template, expanding references such as `%1`.
 fn add_template(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: usize, end: usize) {
     let mut rest = matcher.stack.bytes(3);
     while let Some(at) = memchr::memchr(b'%', rest) {
         result.extend(&rest[..at]);
-        // Behind the end is a zero byte, which C takes for a letter.
+        // After a trailing `%`, C copies the terminating NUL.
         match rest.get(at + 1).copied().unwrap_or(0) {
             b'0' => result.extend(&matcher.text[start..end]),
             digit @ b'1'..=b'9' => match matcher.piece((digit - b'1').into(), start, end) {

@@ -1,11 +1,11 @@
-//! The C interface of Lua as the libraries use it: all their unsafe code is here.
+//! A wrapper around the Lua C API for the libraries. All of their unsafe code is here.
 //!
-//! An error in Lua is a jump: it ends the C function that is running and skips whatever Rust would
-//! have dropped on the way. Any function here that allocates may raise one ("not enough memory").
+//! A Lua error is a `longjmp`: it exits the running C function and skips Rust destructors. Any
+//! function here that allocates may raise one ("not enough memory").
 //!
-//! **Invariant:** between Lua and a library function nothing owns anything: no `Vec`, no `String`,
-//! no `Box`. What has to grow is a [`Buffer`], whose memory belongs to Lua: it counts against the
-//! limit of the script and a jump leaks nothing. A test reads the sources for this.
+//! **Invariant:** library function frames own no heap memory: no `Vec`, `String` or `Box`. Growable
+//! data uses a [`Buffer`], whose memory Lua owns: it counts against the script's limit, and a
+//! `longjmp` leaks nothing. A test checks the sources for this.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_char, c_int};
@@ -16,23 +16,23 @@ use std::ptr::{self, NonNull};
 
 use mlua::{ffi, lua_CFunction, lua_State};
 
-/// The most that a [`Buffer`] may hold: the longest string that a command takes.
+/// Maximum size of a [`Buffer`]: the longest string that a command accepts.
 ///
-/// A few nested tables that share their parts can describe a text of any length.
+/// Without a limit, a few tables with shared subtables could expand to output of any size.
 const BUFFER_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { 512 << 20 };
 
-/// The table in which Lua keeps what scripts cannot see.
+/// The Lua registry, which scripts cannot access.
 pub(super) const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
 
 /// The table of global variables.
 pub(super) const GLOBALS: c_int = ffi::LUA_GLOBALSINDEX;
 
-/// Where a function finds the value number `count` of those that were pushed with it.
+/// Returns the pseudo-index of the running function's `count`th upvalue.
 pub(super) const fn kept_by_function(count: c_int) -> c_int {
     ffi::lua_upvalueindex(count)
 }
 
-/// What a value is.
+/// The type of a Lua value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     None,
@@ -46,21 +46,21 @@ pub(super) enum Kind {
     Other,
 }
 
-/// The values that a running library function sees: its arguments, from 1, and what it pushes.
+/// The Lua stack of a running library function: its arguments, from index 1, then pushed values.
 ///
-/// Indexes below zero count from the top. As in C, whoever pushes has made sure of the room (a
-/// function starts with 20 slots) and names only values that are there; Lua checks this itself in
-/// builds with assertions.
+/// Negative indexes count from the top. As in C, the caller must reserve stack space before pushing
+/// (a function starts with 20 slots) and pass only valid indexes; Lua checks this in builds with
+/// assertions.
 #[derive(Clone, Copy)]
 pub(super) struct Stack<'a> {
     state: NonNull<lua_State>,
     call: PhantomData<&'a lua_State>,
 }
 
-/// A function of a library and its name there.
+/// A library function and its name.
 pub(super) type Entry = (&'static CStr, lua_CFunction);
 
-/// Makes a function of Lua out of one that takes the stack and returns how many results it left.
+/// Converts a function that takes the stack and returns its result count into a `lua_CFunction`.
 pub(super) const fn function<F>(_: F) -> lua_CFunction
 where
     F: Fn(Stack<'_>) -> c_int + Copy + 'static,
@@ -70,9 +70,9 @@ where
     where
         F: Fn(Stack<'_>) -> c_int + Copy + 'static,
     {
-        // SAFETY: `F` has no bytes to read, and a value of it existed when `function` was called.
+        // SAFETY: `F` is zero-sized, and a value of it existed when `function` was called.
         let library_function: F = unsafe { NonNull::<F>::dangling().read() };
-        // SAFETY: Lua passes the state that calls.
+        // SAFETY: Lua passes the calling state, which is not null.
         let state = unsafe { NonNull::new_unchecked(state) };
         library_function(Stack { state, call: PhantomData })
     }
@@ -98,53 +98,54 @@ impl<'a> Stack<'a> {
         self.state.as_ptr()
     }
 
-    /// How many values there are.
+    /// Returns the number of values on the stack.
     pub(super) fn top(self) -> c_int {
         // SAFETY: the state is live.
         unsafe { ffi::lua_gettop(self.raw()) }
     }
 
-    /// Drops values from the top, or fills up with nil, until there are `count`.
+    /// Truncates the stack, or pads it with nil, to `count` values.
     pub(super) fn set_top(self, count: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_settop(self.raw(), count) }
     }
 
-    /// Drops `count` values.
+    /// Pops `count` values.
     pub(super) fn pop(self, count: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_settop(self.raw(), -count - 1) }
     }
 
-    /// Makes sure that `count` values more have room; false where Lua allows no more.
+    /// Reserves `count` more stack slots. Returns false if that exceeds Lua's limit.
     pub(super) fn has_room(self, count: c_int) -> bool {
         // SAFETY: the state is live.
         unsafe { ffi::lua_checkstack(self.raw(), count) != 0 }
     }
 
-    /// Moves the top value to `index`, and those from there on up.
+    /// Moves the top value to `index`, shifting the values above it up.
     pub(super) fn insert(self, index: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_insert(self.raw(), index) }
     }
 
     /// Moves the top value over the one at `index`.
     pub(super) fn replace(self, index: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_replace(self.raw(), index) }
     }
 
-    /// Calls the function below the `arguments` on top; `results` values take their places.
+    /// Calls the function below the top `arguments` values, replacing them all with `results`
+    /// values.
     pub(super) fn call(self, arguments: c_int, results: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_call(self.raw(), arguments, results) }
     }
 
-    /// Gives a turn to whoever watches the script, as Lua does between instructions. The script may
-    /// stand still meanwhile, or end here.
+    /// Calls the script's hook, as Lua does between instructions. The script may be suspended or
+    /// killed here.
     #[cold]
     fn give_turn(self) {
-        // SAFETY: a hook expects as much room as a function, and looks at the kind of event at most.
+        // SAFETY: a hook needs `LUA_MINSTACK` free slots, and reads only the event kind.
         unsafe {
             let Some(hook) = ffi::lua_gethook(self.raw()) else { return };
             if !self.has_room(ffi::LUA_MINSTACK) {
@@ -156,9 +157,9 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// What the value at `index` is.
+    /// Returns the type of the value at `index`.
     pub(super) fn kind(self, index: c_int) -> Kind {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         match unsafe { ffi::lua_type(self.raw(), index) } {
             ffi::LUA_TNONE => Kind::None,
             ffi::LUA_TNIL => Kind::Nil,
@@ -172,9 +173,9 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// Lua's word for what the value at `index` is.
+    /// Returns the Lua type name of the value at `index`.
     pub(super) fn type_name(self, index: c_int) -> &'static str {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         let name = unsafe {
             CStr::from_ptr(ffi::lua_typename(self.raw(), ffi::lua_type(self.raw(), index)))
         };
@@ -183,94 +184,94 @@ impl<'a> Stack<'a> {
 
     /// Whether the value is a number, or a string that reads as one.
     pub(super) fn is_number(self, index: c_int) -> bool {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_isnumber(self.raw(), index) != 0 }
     }
 
-    /// The value as a number; 0 if it is none.
+    /// The value as a number; 0 if it is not convertible.
     pub(super) fn number(self, index: c_int) -> f64 {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_tonumber(self.raw(), index) }
     }
 
     /// Whether the value is neither nil nor false.
     pub(super) fn truth(self, index: c_int) -> bool {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_toboolean(self.raw(), index) != 0 }
     }
 
     /// Whether the value is the null pointer that stands for JSON's null.
     pub(super) fn is_null(self, index: c_int) -> bool {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_touserdata(self.raw(), index).is_null() }
     }
 
-    /// The bytes of a string, which have to stay on the stack as long as they are looked at.
+    /// Returns the bytes of a string, which must stay on the stack while they are in use.
     ///
-    /// A number is turned into a string where it is, so keys of a table that is being walked are
-    /// asked for their [`kind`](Self::kind) first.
+    /// A number is converted to a string in place, so check the [`kind`](Self::kind) of a key first
+    /// while iterating over a table.
     pub(super) fn bytes(self, index: c_int) -> &'a [u8] {
         let mut len = 0;
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         let start = unsafe { ffi::lua_tolstring(self.raw(), index, &mut len) };
         if start.is_null() {
             return &[];
         }
-        // SAFETY: strings of Lua do not move, and this one stays while it is on the stack.
+        // SAFETY: Lua strings do not move, and this one is not collected while it is on the stack.
         unsafe { std::slice::from_raw_parts(start.cast(), len) }
     }
 
     /// Replaces the key on top by the next key and its value; false (and no key) after the last.
     pub(super) fn next(self, table: c_int) -> bool {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_next(self.raw(), table) != 0 }
     }
 
     /// Pushes an element of a table.
     pub(super) fn get_index(self, table: c_int, index: c_int) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_rawgeti_(self.raw(), table, index) }
     }
 
-    /// Makes the value on top an element of a table.
+    /// Pops a value and stores it at `table[index]`.
     pub(super) fn set_index(self, table: c_int, index: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_rawseti_(self.raw(), table, index) }
     }
 
-    /// Replaces the key on top by its value, with what metatables say.
+    /// Replaces the key on top with its value, honouring metamethods.
     pub(super) fn get_with_metatable(self, table: c_int) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_gettable_(self.raw(), table) }
     }
 
-    /// Sets the key below the top to the value on top. No key may be nil or NaN: an error.
+    /// Pops a value and a key and stores them in `table`. Raises if the key is nil or NaN.
     pub(super) fn set(self, table: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_rawset(self.raw(), table) }
     }
 
-    /// Pushes the field `name`, with what metatables say.
+    /// Pushes the field `name`, honouring metamethods.
     pub(super) fn get_field(self, table: c_int, name: &CStr) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_getfield_(self.raw(), table, name.as_ptr()) }
     }
 
-    /// Makes the value on top the field `name`.
+    /// Pops a value and stores it in the field `name`.
     pub(super) fn set_field(self, table: c_int, name: &CStr) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_setfield(self.raw(), table, name.as_ptr()) }
     }
 
     /// Pushes the metatable of a value, if it has one.
     pub(super) fn get_metatable(self, index: c_int) -> bool {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_getmetatable(self.raw(), index) != 0 }
     }
 
     /// Makes the table on top the metatable of a value.
     pub(super) fn set_metatable(self, index: c_int) {
-        // SAFETY: the state is live, and the caller names only values on the stack.
+        // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_setmetatable(self.raw(), index) };
     }
 
@@ -280,7 +281,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_pushnil(self.raw()) }
     }
 
-    /// Pushes what stands for JSON's null.
+    /// Pushes the sentinel for JSON null.
     pub(super) fn push_null(self) {
         // SAFETY: the state is live, and the caller has reserved a slot.
         unsafe { ffi::lua_pushlightuserdata(self.raw(), ptr::null_mut()) }
@@ -310,63 +311,64 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_createtable(self.raw(), 0, 0) }
     }
 
-    /// Pushes the value at `index` once more.
+    /// Pushes a copy of the value at `index`.
     pub(super) fn push_copy(self, index: c_int) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_pushvalue(self.raw(), index) }
     }
 
-    /// Pushes a function that keeps the `count` values on top.
+    /// Pushes a closure with the top `count` values as its upvalues.
     pub(super) fn push_function(self, function: lua_CFunction, count: c_int) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_pushcclosure(self.raw(), function, count) }
     }
 
-    /// Pushes a value of ours that Lua keeps and that means nothing to it.
+    /// Pushes a Rust value as opaque userdata.
     pub(super) fn push_kept<T: Copy>(self, value: T) {
         const { assert!(align_of::<T>() <= 8, "Lua aligns to 8 bytes") };
-        // SAFETY: as much memory as is written; what is `Copy` needs no drop.
+        // SAFETY: the allocation fits a `T`, and a `Copy` type needs no drop.
         unsafe { ffi::lua_newuserdata(self.raw(), size_of::<T>()).cast::<T>().write(value) }
     }
 
-    /// Pushes the value number `count` of those that were pushed with the function at `index`.
+    /// Pushes the `count`th upvalue of the function at `index`.
     pub(super) fn push_kept_by(self, index: c_int, count: c_int) {
-        // SAFETY: the state is live; the caller names values on the stack and has reserved a slot.
+        // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_getupvalue(self.raw(), index, count) };
     }
 
-    /// The value at `index`, pushed by [`push_kept`](Self::push_kept) with the same type.
+    /// Reads the value at `index`, pushed by [`push_userdata`](Self::push_userdata) with the same
+    /// type.
     pub(super) fn kept<T: Copy>(self, index: c_int) -> T {
-        // SAFETY: scripts cannot reach the places where such values are kept, so it is one.
+        // SAFETY: scripts cannot reach the slots that hold such userdata, so it is a `T`.
         unsafe { ffi::lua_touserdata(self.raw(), index).cast::<T>().read() }
     }
 
-    /// Writes over the value at `index`, pushed by [`push_kept`](Self::push_kept).
+    /// Overwrites the value at `index`, pushed by [`push_userdata`](Self::push_userdata).
     pub(super) fn set_kept<T: Copy>(self, index: c_int, value: T) {
-        // SAFETY: as for `kept`.
+        // SAFETY: as for `userdata`.
         unsafe { ffi::lua_touserdata(self.raw(), index).cast::<T>().write(value) }
     }
 
-    /// An argument that has to be a number.
+    /// Returns a numeric argument, or raises.
     pub(super) fn check_number(self, argument: c_int) -> f64 {
         // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_checknumber(self.raw(), argument) }
     }
 
-    /// An argument that has to be a number; its fraction is cut off.
+    /// Returns a numeric argument truncated to an integer, or raises.
     pub(super) fn check_integer(self, argument: c_int) -> i64 {
         // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_checkinteger(self.raw(), argument) as i64 }
     }
 
-    /// An argument that has to be a number unless it is absent or nil.
+    /// Returns an integer argument, or `default` if it is absent or nil.
     pub(super) fn optional_integer(self, argument: c_int, default: i64) -> i64 {
         let default = default as ffi::lua_Integer;
         // SAFETY: Lua checks the argument; its error skips no destructor (see the invariant).
         unsafe { ffi::luaL_optinteger(self.raw(), argument, default) as i64 }
     }
 
-    /// An argument that has to be a string or a number.
+    /// Returns a string or number argument as bytes, or raises.
     pub(super) fn check_bytes(self, argument: c_int) -> &'a [u8] {
         let mut len = 0;
         // SAFETY: arguments stay on the stack until the function returns.
@@ -376,17 +378,17 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// An argument that has to be a string or a number, up to its first zero byte.
+    /// Like [`check_bytes`](Self::check_bytes), but stops at the first NUL byte.
     pub(super) fn check_text(self, argument: c_int) -> &'a [u8] {
         let bytes = self.check_bytes(argument);
         bytes.split(|byte| *byte == 0).next().unwrap_or(bytes)
     }
 
-    /// Raises an error that names the place in the script.
+    /// Raises an error prefixed with the script's source location.
     pub(super) fn raise(self, message: fmt::Arguments<'_>) -> ! {
         let mut text = Text::new();
         text.write(message);
-        // Nobody looks at the other values again, and they may have taken all the room.
+        // The other values are no longer needed, and may have filled the stack.
         self.set_top(0);
         // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe {
@@ -397,7 +399,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// Raises Lua's error about an argument.
+    /// Raises Lua's "bad argument" error.
     pub(super) fn raise_argument(self, argument: c_int, message: fmt::Arguments<'_>) -> ! {
         let mut text = Text::new();
         text.write(message);
@@ -406,7 +408,7 @@ impl<'a> Stack<'a> {
         unreachable!("luaL_argerror does not return");
     }
 
-    /// Raises the error about a letter that a format has no meaning for, whatever byte it is.
+    /// Raises the error for an unknown format option, which may be any byte.
     pub(super) fn raise_option(self, letter: u8) -> ! {
         // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe {
@@ -425,14 +427,14 @@ impl<'a> Stack<'a> {
     }
 }
 
-/// Counts the work of a function that may take long, and lets others have their turns.
+/// Counts the work done by a long-running function, and yields periodically.
 #[derive(Default)]
 pub(super) struct Turns {
     spent: usize,
 }
 
 impl Turns {
-    /// Steps between two turns: some hundred microseconds.
+    /// Steps between hook calls: a few hundred microseconds.
     const STEPS: usize = 1 << 15;
 
     #[inline]
@@ -445,15 +447,15 @@ impl Turns {
     }
 }
 
-/// A value that was pushed by [`Stack::push_kept`], as others than library functions see it.
+/// A handle to a value pushed by [`Stack::push_userdata`], for use outside library functions.
 pub(super) struct Kept<T> {
     place: NonNull<T>,
-    /// Without it the place would be gone.
+    /// Keeps the pointer valid.
     _lua: mlua::Lua,
 }
 
 impl<T: Copy> Kept<T> {
-    /// The value that `push` puts on the stack, which Lua has to keep for good.
+    /// Returns a handle to the userdata that `push` pushes, which must never be collected.
     pub(super) fn find(lua: &mlua::Lua, push: impl FnOnce(Stack<'_>)) -> mlua::Result<Self> {
         let mut place = None;
         run::<()>(lua, |stack| {
@@ -462,17 +464,17 @@ impl<T: Copy> Kept<T> {
             place = NonNull::new(unsafe { ffi::lua_touserdata(stack.raw(), -1) }.cast());
             stack.pop(1);
         })?;
-        Ok(Self { place: place.expect("the value is there"), _lua: lua.clone() })
+        Ok(Self { place: place.expect("the value is userdata"), _lua: lua.clone() })
     }
 
     pub(super) fn set(&self, value: T) {
-        // SAFETY: Lua is alive and does not move what it keeps; no function of it runs meanwhile
-        // that would hold a reference, because they copy.
+        // SAFETY: Lua is alive and does not move userdata. Library functions copy the value, so
+        // none holds a reference to it.
         unsafe { self.place.write(value) }
     }
 }
 
-/// The text of an error: short, and on the stack. What does not fit is cut off.
+/// A short, stack-allocated error message. Excess text is truncated.
 struct Text {
     bytes: [u8; 256],
     len: usize,
@@ -492,7 +494,7 @@ impl Text {
         &self.bytes[..self.len]
     }
 
-    /// With a zero byte at its end, which `write_str` never touches.
+    /// NUL-terminated: `write_str` never overwrites the last byte.
     fn c_str(&self) -> *const c_char {
         self.bytes.as_ptr().cast()
     }
@@ -508,17 +510,17 @@ impl fmt::Write for Text {
     }
 }
 
-/// Elements that grow in number, in memory of Lua once the first ones' room is full.
+/// A growable array that spills to Lua-owned memory when its inline storage is full.
 pub(super) struct Buffer<'a, T> {
     stack: Stack<'a>,
-    /// The place on Lua's stack that keeps our memory from being collected.
+    /// The Lua stack slot that keeps the allocation from being collected.
     anchor: c_int,
     start: NonNull<T>,
     len: usize,
     capacity: usize,
 }
 
-/// Room for the first elements of a [`Buffer`], in the frame of the function that uses it.
+/// Inline storage for the first elements of a [`Buffer`], in the caller's frame.
 pub(super) struct Room<T, const COUNT: usize>([MaybeUninit<T>; COUNT]);
 
 impl<T: Copy, const COUNT: usize> Room<T, COUNT> {
@@ -528,7 +530,7 @@ impl<T: Copy, const COUNT: usize> Room<T, COUNT> {
 }
 
 impl<'a, T: Copy> Buffer<'a, T> {
-    /// An empty buffer. Takes one place on Lua's stack, which has to stay until the last use.
+    /// Creates an empty buffer. Occupies one Lua stack slot, which must remain until the last use.
     pub(super) fn new<const COUNT: usize>(stack: Stack<'a>, room: &'a mut Room<T, COUNT>) -> Self {
         const { assert!(align_of::<T>() <= 8, "Lua aligns to 8 bytes") };
         stack.push_nil();
@@ -559,7 +561,7 @@ impl<'a, T: Copy> Buffer<'a, T> {
         if self.len == self.capacity {
             self.grow(1);
         }
-        // SAFETY: there is room for one more.
+        // SAFETY: there is capacity for one more element.
         unsafe { self.start.add(self.len).write(element) };
         self.len += 1;
     }
@@ -575,7 +577,7 @@ impl<'a, T: Copy> Buffer<'a, T> {
         if self.capacity - self.len < elements.len() {
             self.grow(elements.len());
         }
-        // SAFETY: there is room, and nobody else can refer to it.
+        // SAFETY: there is enough spare capacity, and nothing aliases it.
         unsafe {
             let end = self.start.add(self.len).as_ptr();
             ptr::copy_nonoverlapping(elements.as_ptr(), end, elements.len());
@@ -588,15 +590,15 @@ impl<'a, T: Copy> Buffer<'a, T> {
         let wanted = self.len.saturating_add(additional);
         let bytes = wanted.saturating_mul(size_of::<T>());
         if bytes > BUFFER_BYTES_MAX {
-            // As when Lua itself has no more.
+            // Same message as Lua's own out-of-memory error.
             self.stack.raise(format_args!("not enough memory"));
         }
         let capacity = wanted.max(self.capacity * 2);
         if !self.stack.has_room(1) {
             self.stack.raise(format_args!("stack overflow"));
         }
-        // SAFETY: the new memory holds what is copied, and the anchor keeps it until it is
-        // replaced in turn. The old memory is Lua's or the frame's: nobody has to free it.
+        // SAFETY: the new allocation fits the copied elements, and the anchor keeps it alive until
+        // it is replaced. The old memory belongs to Lua or the frame and needs no freeing.
         unsafe {
             let memory = ffi::lua_newuserdata(self.stack.raw(), capacity * size_of::<T>());
             let start = NonNull::new_unchecked(memory.cast::<T>());
@@ -608,10 +610,10 @@ impl<'a, T: Copy> Buffer<'a, T> {
     }
 }
 
-/// Longest text of a number that [`format_number`] writes.
+/// Maximum output length of [`format_number`].
 pub(super) const NUMBER_BYTES_MAX: usize = 32;
 
-/// Writes a number as C's `%.*g` and returns how many bytes that took.
+/// Formats a number like C's `%.*g` and returns the length.
 pub(super) fn format_number(
     number: f64,
     precision: c_int,
@@ -625,10 +627,10 @@ pub(super) fn format_number(
     usize::try_from(len).unwrap_or(0).min(NUMBER_BYTES_MAX - 1)
 }
 
-/// Reads a number as C's `strtod` does, hexadecimal ones, infinity and NaN included, and returns
-/// how many bytes it took: 0 if there is none.
+/// Parses a number with C's `strtod`, including hexadecimal, infinity and NaN. Also returns the
+/// bytes consumed: 0 if there is no number.
 ///
-/// `text` has to be the end of a string of Lua, which has a zero byte behind it.
+/// `text` must be a suffix of a Lua string, so that a NUL byte follows it.
 pub(super) fn parse_number(text: &[u8]) -> (f64, usize) {
     let start = text.as_ptr().cast::<c_char>();
     let mut end = ptr::null_mut();

@@ -1,4 +1,4 @@
-//! Expressions and what they come to, as Redis 7.0 answers them.
+//! Lua expressions and their expected results, as returned by Redis 7.0.
 
 use mlua::{Lua, MultiValue, StdLib, Value};
 
@@ -29,7 +29,7 @@ fn result(lua: &Lua, expression: &str) -> String {
     results.iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
-/// Letters as they are, other bytes by their numbers.
+/// Keeps printable characters and escapes other bytes numerically.
 fn printable(bytes: &[u8]) -> String {
     let letter = |byte: &u8| match byte {
         b' '..=b'~' => char::from(*byte).to_string(),
@@ -71,7 +71,7 @@ fn json_is_written() {
     ]);
 }
 
-/// The short ways of writing and reading numbers give what C gives.
+/// The fast paths for formatting and parsing numbers match C.
 #[test]
 fn numbers_are_written_and_read_as_in_c() {
     let code = "
@@ -238,7 +238,7 @@ fn patterns_match_as_in_lua() {
     ]);
 }
 
-/// In C, this search would take a minute in which nothing could end it.
+/// In C, this search would run for a minute and could not be interrupted.
 #[test]
 fn long_searches_can_be_ended() {
     let lua = lua();
@@ -248,11 +248,11 @@ fn long_searches_can_be_ended() {
     assert!(result.contains("it is over"), "{result}");
 }
 
-/// What ended or took over a Redis once is an ordinary error or result.
+/// Inputs that once crashed or compromised Redis give an ordinary error or result.
 #[test]
 fn old_holes_are_closed() {
     check(&[
-        // CVE-2018-11218: messages that promise more than the stack of C holds.
+        // CVE-2018-11218: messages that would overflow the C stack.
         (
             "cmsgpack.unpack(string.rep('\\145', 1000000))",
             "script:1: stack overflow (too many return values at once; \
@@ -271,12 +271,12 @@ fn old_holes_are_closed() {
         ),
         ("struct.pack('I99999999999', 1)", "script:1: integral size overflow"),
         ("struct.pack('i33', 1)", "script:1: integral size 33 is larger than limit of 32"),
-        // CVE-2022-24834: a text whose length, escaped, had no room in an int; here the end of
-        // the room is an error.
+        // CVE-2022-24834: a string whose escaped length overflowed an int. Here, reaching the
+        // buffer limit is an error.
         ("cjson.encode(string.rep('\\1', 1000000))", "script:1: not enough memory"),
-        // CVE-2024-31449: the lowest integer has no positive counterpart.
+        // CVE-2024-31449: `i32::MIN` cannot be negated.
         ("bit.tohex(65535, -2147483648)", "0000FFFF"),
-        // Tables in tables take no stack of ours, however deep they go.
+        // Nested tables use no native stack, whatever their depth.
         (
             "cjson.new().decode_max_depth(1000000), cjson.decode(string.rep('[', 1001))",
             "script:1: Found too many nested data structures (1001) at character 1001",
@@ -289,7 +289,7 @@ fn old_holes_are_closed() {
     ]);
 }
 
-/// Tables that share their parts describe texts of any length.
+/// Tables with shared subtables can expand to output of any size.
 #[test]
 fn results_without_end_are_refused() {
     let lua = lua();
@@ -298,7 +298,7 @@ fn results_without_end_are_refused() {
     assert_eq!(result, "script:1: not enough memory");
 }
 
-/// An error jumps over our frames: what a library function owned would be lost.
+/// A Lua error skips our frames, so anything a library function owned would leak.
 #[test]
 fn library_functions_own_nothing() {
     let sources = [

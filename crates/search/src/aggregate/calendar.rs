@@ -1,4 +1,4 @@
-//! Seconds since 1970 as dates, in UTC.
+//! Conversion between Unix timestamps and UTC dates.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -16,7 +16,7 @@ pub(super) fn format(seconds: i64, format: &str) -> Option<String> {
     strtime::format(format, Timestamp::from_second(seconds).ok()?).ok()
 }
 
-/// As C's `strptime`. What the format does not name is midnight.
+/// Like C's `strptime`. The time defaults to midnight.
 pub(super) fn parse(text: &str, format: &str) -> Option<i64> {
     let parsed = strtime::parse(format, text).ok()?;
     if let Ok(at) = parsed.to_timestamp() {
@@ -27,23 +27,23 @@ pub(super) fn parse(text: &str, format: &str) -> Option<i64> {
     Some(Offset::UTC.to_timestamp(at).ok()?.as_second())
 }
 
-/// When the month began.
+/// Timestamp of the start of the month.
 pub(super) fn month(seconds: i64) -> Option<i64> {
     let days = i64::from(date(seconds)?.day()) - 1;
     Some(seconds - seconds % DAY_SECONDS - days * DAY_SECONDS)
 }
 
-/// From Sunday, 0.
+/// Sunday is 0.
 pub(super) fn day_of_week(seconds: i64) -> Option<i64> {
     Some(date(seconds)?.weekday().to_sunday_zero_offset().into())
 }
 
-/// From 1.
+/// One-based.
 pub(super) fn day_of_month(seconds: i64) -> Option<i64> {
     Some(date(seconds)?.day().into())
 }
 
-/// From 0.
+/// Zero-based.
 pub(super) fn day_of_year(seconds: i64) -> Option<i64> {
     Some(i64::from(date(seconds)?.day_of_year()) - 1)
 }
@@ -52,7 +52,7 @@ pub(super) fn year(seconds: i64) -> Option<i64> {
     Some(date(seconds)?.year().into())
 }
 
-/// From 0.
+/// Zero-based.
 pub(super) fn month_of_year(seconds: i64) -> Option<i64> {
     Some(i64::from(date(seconds)?.month()) - 1)
 }

@@ -4,23 +4,23 @@ use super::functions::Function;
 use crate::error::{SearchError, text};
 use crate::value::Value;
 
-/// The most terms that `matched_terms` gives.
+/// Maximum number of terms returned by `matched_terms`.
 const TERMS_MAX: usize = 100;
 
 /// An expression over the values of a row.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Expression {
     Constant(Value),
-    /// A value of the row by its place, with its name.
+    /// A row value: its column index and name.
     Property(usize, Box<[u8]>),
     Call(Function, Vec<Expression>),
     Binary(Operator, Box<[Expression; 2]>),
     Not(Box<Expression>),
-    /// `matched_terms`: the place of the terms in the row, and how many are wanted.
+    /// `matched_terms`: the column index of the terms, and an optional limit.
     Terms(usize, Option<Box<Expression>>),
 }
 
-/// What stands between two values.
+/// A binary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operator {
     Or,
@@ -40,10 +40,10 @@ pub(crate) enum Operator {
 }
 
 impl Expression {
-    /// Its value for a row.
+    /// Evaluates the expression for a row.
     ///
     /// # Errors
-    /// When the row lacks a value, or a value does not fit.
+    /// If a value is missing or invalid.
     pub(crate) fn evaluate(&self, row: &[Value]) -> Result<Value, SearchError> {
         Ok(match self {
             Expression::Constant(value) => value.clone(),
@@ -68,14 +68,14 @@ impl Expression {
                 }
             }
             Expression::Call(Function::Exists, arguments) => {
-                // It asks for a value that may be absent, so it cannot get it as others do.
+                // Not evaluated as usual, since that fails for a missing value.
                 let exists = |argument: &Expression| match argument {
                     Expression::Property(place, _) => !row[*place].is_null(),
                     _ => true,
                 };
                 arguments.iter().all(exists).into()
             }
-            // Only the branch that is taken has to have a value.
+            // Only the selected branch is evaluated.
             Expression::Call(Function::Case, arguments) => {
                 arguments[if arguments[0].accepts(row)? { 1 } else { 2 }].evaluate(row)?
             }
@@ -94,14 +94,14 @@ impl Expression {
         })
     }
 
-    /// Whether a filter lets the row pass.
+    /// Whether the row passes this filter.
     pub(crate) fn accepts(&self, row: &[Value]) -> Result<bool, SearchError> {
         Ok(self.evaluate(row)?.is_true())
     }
 }
 
 impl Operator {
-    /// All with their signs, longer ones first, and how strongly they bind.
+    /// Symbol and precedence of each operator, longest symbols first.
     pub(super) const ALL: [(&'static str, Operator, u8); 14] = [
         ("||", Operator::Or, 1),
         ("&&", Operator::And, 2),
@@ -130,17 +130,18 @@ impl Operator {
             Operator::Add => left + right,
             Operator::Subtract => left - right,
             Operator::Multiply => left * right,
-            // As in Redis: nothing is infinite here.
+            // As in Redis, division by zero is NaN, not infinity.
             Operator::Divide if right == 0.0 => f64::NAN,
             Operator::Divide => left / right,
-            // Of whole numbers, as in Redis.
+            // Integer remainder, as in Redis.
             Operator::Remainder if right.trunc() == 0.0 => f64::NAN,
             Operator::Remainder => left.trunc() % right.trunc(),
             _ => left.powf(right),
         }))
     }
 
-    /// The answer of a comparison, if it is one. A text is compared with a number as a number.
+    /// Evaluates a comparison, or returns `None` for other operators. A string and a number compare
+    /// numerically.
     fn compare(self, left: &Value, right: &Value) -> Result<Option<bool>, SearchError> {
         let wants_order = match self {
             Operator::Equal | Operator::Unequal => false,

@@ -9,10 +9,10 @@ use crate::bytes::count;
 use crate::error::{SearchError, text as show};
 use crate::value::Value;
 
-/// The longest text that a function makes. Each step could double one otherwise.
+/// Maximum length of a generated string. Otherwise each step could double it.
 const TEXT_BYTES_MAX: usize = 1 << 24;
 
-/// The most texts into which `split` cuts one.
+/// Maximum number of parts that `split` returns.
 const PARTS_MAX: usize = 1 << 20;
 
 macro_rules! functions {
@@ -24,7 +24,7 @@ macro_rules! functions {
         }
 
         impl Function {
-            /// All with their names, and how many arguments they take.
+            /// Name and minimum and maximum arity of each function.
             const ALL: &[(&str, Function, usize, usize)] =
                 &[$(($text, Function::$name, $least, $most),)*];
         }
@@ -81,7 +81,7 @@ impl Function {
         (least..=most).contains(&arguments)
     }
 
-    /// Its value for as many arguments as it takes.
+    /// Calls the function. The arity has already been checked.
     pub(super) fn call(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let first = &arguments[0];
         let number = |of: fn(f64) -> f64| Value::Number(first.number().map_or(f64::NAN, of));
@@ -149,7 +149,7 @@ impl Function {
         })
     }
 
-    /// An argument that has to be a text.
+    /// Returns an argument that must be a string.
     fn text(self, arguments: &[Value], number: usize) -> Result<&[u8], SearchError> {
         match &arguments[number] {
             Value::Text(text) => Ok(text),
@@ -160,8 +160,8 @@ impl Function {
         }
     }
 
-    /// A part of a text. From behind, if the start is negative; without so many bytes at the end, if the
-    /// length is.
+    /// Returns a substring. A negative start counts from the end; a negative length omits that many
+    /// trailing bytes.
     fn substr(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let text = self.text(arguments, 0)?;
         let whole = |number: usize| match arguments[number].number() {
@@ -175,7 +175,7 @@ impl Function {
         Ok(Value::text(&text[start as usize..end.max(start) as usize]))
     }
 
-    /// Texts between separators, without signs that nobody wants at their ends.
+    /// Splits at the separators and trims the `strip` characters from each part.
     fn split(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let text = self.text(arguments, 0)?;
         let [mut separators, mut strip] = [&b","[..], b" "];
@@ -194,14 +194,14 @@ impl Function {
                 continue;
             };
             if parts.len() == PARTS_MAX {
-                return Err(SearchError::new("split: the text has too many parts"));
+                return Err(SearchError::new("split: the string has too many parts"));
             }
             parts.push(Value::text(&part[start..=end]));
         }
         Ok(Value::List(Arc::from(parts)))
     }
 
-    /// `%s` stands for the next argument, `%%` for the sign.
+    /// `%s` expands to the next argument, `%%` to a percent sign.
     fn format(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let (mut out, mut values) = (Vec::new(), arguments[1..].iter());
         let mut format = self.text(arguments, 0)?.iter();
@@ -217,7 +217,7 @@ impl Function {
                     let value = value.ok_or(SearchError::new("Not enough arguments for format"))?;
                     let value = value.bytes();
                     if out.len() + value.len() > TEXT_BYTES_MAX {
-                        return Err(SearchError::new("format: the text would be too long"));
+                        return Err(SearchError::new("format: the result would be too long"));
                     }
                     out.extend_from_slice(&value);
                 }
@@ -235,7 +235,7 @@ fn with_text(value: &Value, change: impl Fn(&str) -> String) -> Value {
     }
 }
 
-/// Metres between two places: `"longitude,latitude"` or two numbers each.
+/// Distance in metres between two points, each `"longitude,latitude"` or two numbers.
 fn geo_distance(arguments: &[Value]) -> Result<Value, SearchError> {
     let invalid = || SearchError::new("Invalid geo string");
     let mut numbers = Vec::with_capacity(4);

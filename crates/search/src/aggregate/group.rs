@@ -10,25 +10,25 @@ use super::row::Row;
 use crate::error::SearchError;
 use crate::value::Value;
 
-/// The most groups to which one row belongs, if its values are lists.
+/// Maximum number of groups that a row with list values may belong to.
 const GROUPS_OF_ROW_MAX: usize = 10_000;
 
-/// How many groups are remembered by an address.
+/// Number of entries in the group cache.
 const RECENT: usize = 1024;
 
-/// Rows with the same values, and what the reducers know of them.
+/// Hash aggregation: groups of rows with equal keys, and their reducer states.
 #[derive(Debug)]
 pub(super) struct Grouping {
     pub(super) keys: Vec<usize>,
     pub(super) reducers: Vec<Reducer>,
-    /// How many values the rows behind it have.
+    /// Number of columns in the output rows.
     width: usize,
     hasher: FixedState,
     numbers: HashTable<u32>,
-    /// Groups by the address of their text, as far as they have not pushed each other out.
+    /// Direct-mapped cache from a key string's address to its group index.
     recent: Box<[u32; RECENT]>,
     pub(super) groups: Vec<Group>,
-    /// The groups that have been given away.
+    /// Number of groups already emitted.
     pub(super) given: usize,
     pub(super) bytes: usize,
 }
@@ -63,7 +63,7 @@ impl Grouping {
         self.width = width;
     }
 
-    /// Takes a row into its group. With a list it belongs to a group for each of its values.
+    /// Adds a row to its group. A list-valued key adds it to one group per element.
     #[inline]
     pub(super) fn add(&mut self, row: &[Value]) -> Result<(), SearchError> {
         let is_list = |place: &usize| matches!(row[*place], Value::List(_));
@@ -79,13 +79,13 @@ impl Grouping {
         for place in &self.keys {
             let value = &row[*place];
             let values = match value {
-                // The row is not lost: it is one without a value.
+                // An empty list is grouped as null, so the row is not dropped.
                 Value::List(values) if values.is_empty() => &[Value::Null],
                 Value::List(values) => &values[..],
                 _ => std::slice::from_ref(value),
             };
             if groups.len() * values.len() > GROUPS_OF_ROW_MAX {
-                return Err(SearchError::new("GROUPBY: the lists of a row have too many values"));
+                return Err(SearchError::new("GROUPBY: a row's lists have too many values"));
             }
             let with = |group: &Vec<Value>, value: &Value| {
                 [&group[..], std::slice::from_ref(value)].concat()
@@ -99,7 +99,7 @@ impl Grouping {
         Ok(())
     }
 
-    /// Takes a row into the group with these values, or with its own.
+    /// Adds a row to the group for `keys`, which default to the row's own.
     #[inline]
     fn add_to(&mut self, keys: Option<&[Value]>, row: &[Value]) {
         let number = match (keys, &self.keys[..]) {
@@ -117,7 +117,8 @@ impl Grouping {
         }
     }
 
-    /// The number of the group with this one value. The texts of a column are shared, so most are known by their address.
+    /// Returns the group index for a single key. Column strings are shared, so most lookups hit the
+    /// address cache.
     #[inline]
     fn group_of_one(&mut self, key: &Value) -> usize {
         let Value::Text(text) = key else { return self.group_of(1, |_| key) };
@@ -133,7 +134,7 @@ impl Grouping {
         number
     }
 
-    /// The number of the group with these values, which may be a new one.
+    /// Returns the group index for these keys, creating the group if needed.
     pub(super) fn group_of<'v>(&mut self, count: usize, key: impl Fn(usize) -> &'v Value) -> usize {
         let all = || (0..count).map(&key);
         let hasher = &self.hasher;
@@ -150,14 +151,15 @@ impl Grouping {
         self.bytes += size_of::<Group>() + inside + self.reducers.len() * size_of::<State>() + 8;
         let states = self.reducers.iter().map(|one| one.begin(&self.hasher)).collect();
         groups.push(Group { keys, states });
-        let number = u32::try_from(groups.len() - 1).expect("memory ends before");
+        let number =
+            u32::try_from(groups.len() - 1).expect("the memory limit bounds the group count");
         numbers.insert_unique(hash, number, |number| {
             hash_all(hasher, groups[*number as usize].keys.iter())
         });
         number as usize
     }
 
-    /// The next group, when all rows have been added: its values, then the results.
+    /// Emits the next group after all rows have been added: its keys, then the reducer results.
     pub(super) fn next(&mut self) -> Option<Row> {
         let group = std::mem::take(self.groups.get_mut(self.given)?);
         self.given += 1;
@@ -168,7 +170,7 @@ impl Grouping {
         Some(Row { locator: None, score: 0.0, values })
     }
 
-    /// Bytes of the groups.
+    /// Memory used by the groups, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

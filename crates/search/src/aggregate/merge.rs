@@ -1,8 +1,8 @@
-//! An aggregation over several parts of the documents, each on its own node.
+//! Distributed aggregation across shards.
 //!
-//! Each node runs the steps up to the first that keeps rows, and gives what that knows as rows. The one who was
-//! asked puts these together and runs the rest. What distinct values, lists and quantiles need travels whole,
-//! so the answer is the same as from one node.
+//! Each shard runs the pipeline up to the first stateful step and returns that step's state as
+//! rows. The coordinator merges them and runs the remaining steps. The state of distinct values,
+//! lists and quantiles is sent in full, so the result is the same as on a single node.
 
 use std::collections::VecDeque;
 
@@ -13,19 +13,19 @@ use super::{Aggregation, Row, Step};
 use crate::error::SearchError;
 use crate::value::Value;
 
-/// Which part of an aggregation this is.
+/// The role of this instance in a distributed aggregation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// All of it.
+    /// Runs the whole pipeline.
     Alone,
-    /// What a node does with its documents.
+    /// Computes a partial result from local documents.
     Part,
-    /// What is done with rows of the parts, from this step on.
+    /// Merges the shards' rows, starting at this step.
     Whole(usize),
 }
 
 impl Aggregation {
-    /// Leaves only what a node does with its documents. The rows that come out are for
+    /// Keeps only the shard-side steps. The output rows are input for
     /// [`merge`](Aggregation::merge).
     #[must_use]
     pub fn into_part(mut self) -> Aggregation {
@@ -33,22 +33,22 @@ impl Aggregation {
         let end = self.first_keeper();
         self.steps.truncate(if self.nearest.is_some() { 0 } else { end + 1 });
         if let Some(Step::Limit { skip, left }) = self.steps.last_mut() {
-            // The first rows of one part may not be the first of all.
+            // The offset can only be applied after merging.
             (*skip, *left) = (0, skip.saturating_add(*left));
         }
         self
     }
 
-    /// Leaves only what is done with rows of the parts.
+    /// Keeps only the coordinator-side steps.
     #[must_use]
     pub fn into_whole(mut self) -> Aggregation {
-        // Each part has found as many of the nearest as are wanted of all.
+        // Each shard returns its own k nearest; select the global k.
         self = self.nearest_first();
         self.role = Role::Whole(self.first_keeper());
         self
     }
 
-    /// Has the rows of a `KNN` begin in the order of their distances.
+    /// Prepends a sort by distance for a `KNN` query.
     #[must_use]
     pub fn nearest_first(mut self) -> Aggregation {
         if let Some((place, count)) = self.nearest {
@@ -59,15 +59,15 @@ impl Aggregation {
         self
     }
 
-    /// Takes rows of a part.
+    /// Merges rows from a shard.
     ///
     /// # Errors
-    /// As for [`add`](Aggregation::add), and when no part gives such rows.
+    /// As for [`add`](Aggregation::add), and if the rows are malformed.
     ///
     /// # Panics
-    /// If this is not the [whole](Aggregation::into_whole).
+    /// If this is not the [coordinator](Aggregation::into_coordinator).
     pub fn merge(&mut self, rows: impl IntoIterator<Item = Row>) -> Result<(), SearchError> {
-        let Role::Whole(from) = self.role else { panic!("only the whole takes rows of parts") };
+        let Role::Whole(from) = self.role else { panic!("only the coordinator merges shard rows") };
         for mut row in rows {
             if let Some(Step::Group(grouping)) = self.steps.get_mut(from) {
                 grouping.merge(row)?;
@@ -82,7 +82,7 @@ impl Aggregation {
         Ok(())
     }
 
-    /// The first step that needs to know rows of all parts.
+    /// Index of the first step that needs the rows of all shards.
     fn first_keeper(&self) -> usize {
         let keeps =
             |step: &Step| matches!(step, Step::Group(_) | Step::Sort(_) | Step::Limit { .. });
@@ -91,7 +91,7 @@ impl Aggregation {
 }
 
 impl Grouping {
-    /// A group of a part: its values, then what each reducer knows.
+    /// Merges a shard's group: its keys, followed by each reducer's state.
     fn merge(&mut self, mut row: Row) -> Result<(), SearchError> {
         if row.values.len() != self.keys.len() + self.reducers.len() {
             return Err(damaged());
@@ -117,11 +117,11 @@ impl Grouping {
 }
 
 fn damaged() -> SearchError {
-    SearchError::new("Another node has answered with rows that do not belong to this query")
+    SearchError::new("Another node returned rows that do not belong to this query")
 }
 
 impl State {
-    /// What is known, as a value that [`merge`](Reducer::merge) takes.
+    /// Encodes the state as input for [`merge`](Reducer::merge).
     fn into_value(self) -> Value {
         let list = |values: Vec<Value>| Value::List(values.into());
         let numbers = |numbers: &[f64]| list(numbers.iter().copied().map(Value::Number).collect());
@@ -144,8 +144,8 @@ impl State {
 }
 
 impl Reducer {
-    /// Takes in what is known of other rows. Tells how many bytes more the state takes. Nothing, if that is
-    /// not what such a reducer knows.
+    /// Merges a partial state. Returns the memory growth in bytes, or `None` if `other` is not a
+    /// valid state for this reducer.
     fn merge(&self, state: &mut State, other: Value) -> Option<usize> {
         let values = if let Value::List(values) = &other { &values[..] } else { &[] };
         let number = |value: Option<&Value>| match value {
@@ -195,7 +195,7 @@ impl Reducer {
     }
 }
 
-/// Takes values from both samples, from each as often as it stands for values.
+/// Merges two reservoir samples, weighted by their population sizes.
 fn merge_samples(
     size: usize,
     (mut seen, kept): (u64, &mut Vec<Value>),

@@ -1,7 +1,8 @@
-//! `FT.AGGREGATE`: steps that rows go through, one after the other.
+//! The `FT.AGGREGATE` pipeline.
 //!
-//! Most steps look at one row. `GROUPBY` and `SORTBY` need all rows first; what they keep is counted, and
-//! a query that needs too much ends. Their results go on row by row, so a long answer can be interrupted.
+//! Most steps are streaming. `GROUPBY` and `SORTBY` need all rows first; their memory is tracked,
+//! and a query that exceeds the limit fails. They emit results row by row, so a long reply can
+//! yield.
 
 mod calendar;
 mod expression;
@@ -36,44 +37,44 @@ use crate::query::Query;
 use crate::run::{Batch, TERMS};
 use crate::value::Value;
 
-/// Bytes that groups and sorted rows may take unless the caller says something else.
+/// Default memory limit for groups and sorted rows, in bytes.
 const BYTES_MAX: usize = 512 << 20;
 
-/// The steps of an `FT.AGGREGATE`, with the rows that are on their way.
+/// An `FT.AGGREGATE` pipeline and its in-flight rows.
 #[derive(Debug)]
 pub struct Aggregation {
     sources: Vec<Source>,
-    /// How many values rows have up to the first group.
+    /// Number of columns before the first `GROUPBY`.
     width: usize,
     steps: Vec<Step>,
     names: Vec<Box<[u8]>>,
     loads_all: bool,
     bytes_max: usize,
-    /// The step from which rows come now that all have been added.
+    /// Index of the step being drained after the input has ended.
     emptied: usize,
     out: VecDeque<Row>,
-    /// Room for a row, used again and again.
+    /// Reusable row buffer.
     row: Row,
     role: Role,
-    /// The place of the distance, if the query wants so many nearest vectors.
+    /// For a `KNN` query, the distance's column index and k.
     nearest: Option<(usize, usize)>,
 }
 
-/// When a row of the reply has a value.
+/// Determines whether a column appears in the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// Also if it is none: a step has made it.
+    /// Even if null: a step computed it.
     Always,
     /// If its document has it.
     IfAny,
-    /// It is only for the steps.
+    /// Internal to the pipeline.
     Never,
 }
 
 #[derive(Debug)]
 enum Step {
     Filter(Expression),
-    /// Puts a value at a place.
+    /// Stores the expression's value in a column.
     Apply(Expression, usize),
     Group(Grouping),
     Sort(Sorter),
@@ -84,10 +85,10 @@ enum Step {
 }
 
 impl Aggregation {
-    /// Reads steps as they stand behind this query in an `FT.AGGREGATE`.
+    /// Parses the steps that follow the query in `FT.AGGREGATE`.
     ///
     /// # Errors
-    /// When they are not written as Redis wants them, or a value is unknown.
+    /// On a syntax error or an unknown property.
     pub fn parse(
         arguments: &[&[u8]],
         definition: &Definition,
@@ -97,7 +98,7 @@ impl Aggregation {
         Aggregation::with_values(&[], arguments, definition, query, seed)
     }
 
-    /// The same, for rows that come with values of these names, such as scores.
+    /// Like `parse`, with extra input columns such as scores.
     pub(crate) fn with_values(
         names: &[&[u8]],
         arguments: &[&[u8]],
@@ -122,17 +123,17 @@ impl Aggregation {
         }
     }
 
-    /// The values that rows come with, in this order.
+    /// The input columns, in order.
     pub fn sources(&self) -> &[Source] {
         &self.sources
     }
 
-    /// The names of the values of the rows that come out.
+    /// The output column names.
     pub fn names(&self) -> &[Box<[u8]>] {
         &self.names
     }
 
-    /// When the reply has each of these values.
+    /// The presence rule of each output column.
     pub fn presences(&self) -> Vec<Presence> {
         let mut presences = vec![Presence::Always; self.names.len()];
         if !self.is_grouped() {
@@ -144,7 +145,7 @@ impl Aggregation {
         presences
     }
 
-    /// Whether a value that rows come with may reach the reply as it is.
+    /// Whether an input value can appear unchanged in the reply.
     pub(crate) fn shows(&self, source: &Source) -> bool {
         let grouping = self.steps.iter().find_map(|step| match step {
             Step::Group(grouping) => Some(grouping),
@@ -158,10 +159,10 @@ impl Aggregation {
         })
     }
 
-    /// Lets at most so many rows come out.
+    /// Limits the number of output rows.
     ///
     /// # Errors
-    /// When a `LIMIT` asks for more.
+    /// If a `LIMIT` exceeds the maximum.
     pub(crate) fn limit_rows(&mut self, most: Option<usize>) -> Result<(), SearchError> {
         let Some(most) = most else { return Ok(()) };
         if self.steps.iter().any(
@@ -173,7 +174,7 @@ impl Aggregation {
         Ok(())
     }
 
-    /// The place of the value by which the rows that come out were sorted first of all.
+    /// Column index of the output's primary sort key.
     pub fn sorted_by(&self) -> Option<usize> {
         let mut steps = self.steps.iter().rev().take_while(|step| !matches!(step, Step::Group(_)));
         steps.find_map(
@@ -181,30 +182,30 @@ impl Aggregation {
         )
     }
 
-    /// `LOAD *`: whether documents are wanted with all their fields.
+    /// Whether `LOAD *` requests all fields.
     pub fn loads_all(&self) -> bool {
         self.loads_all
     }
 
-    /// Whether rows that come out are groups.
+    /// Whether the output rows are groups.
     pub fn is_grouped(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Group(_)))
     }
 
-    /// How much memory groups and sorted rows may take.
+    /// Sets the memory limit for groups and sorted rows.
     pub fn limit_bytes(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
 
-    /// Takes rows in, which have a value for each source.
+    /// Adds input rows, each with one value per source.
     ///
     /// # Errors
-    /// When an expression cannot be evaluated, or too much memory would be needed.
+    /// If an expression fails or the memory limit is exceeded.
     pub fn add(&mut self, batch: &mut Batch) -> Result<(), SearchError> {
         if let Some(Step::Group(grouping)) = self.steps.first_mut()
             && self.sources.iter().map(|source| source.place).eq(0..self.width)
         {
-            // The rows are as the groups want them, and need not be taken apart.
+            // Fast path: the batch already has the layout that grouping needs.
             let width = self.width;
             for row in 0..batch.rows.len() {
                 grouping.add(&batch.values[row * width..][..width])?;
@@ -232,8 +233,8 @@ impl Aggregation {
         Ok(())
     }
 
-    /// How many rows there were before a `LIMIT` cut them off, by which clients count pages. `None` if none did, or
-    /// if nobody has seen them all. To be asked when rows come out.
+    /// The row count before `LIMIT`, which clients use for pagination. `None` if there is no limit
+    /// or no step saw all rows. Call once output has started.
     pub fn total(&self) -> Option<u64> {
         let mut is_cut = false;
         for step in self.steps.iter().rev() {
@@ -247,7 +248,7 @@ impl Aggregation {
         None
     }
 
-    /// Whether more rows could change the answer.
+    /// Whether more input could change the result.
     pub fn wants_more(&self) -> bool {
         for step in &self.steps {
             match step {
@@ -264,13 +265,13 @@ impl Aggregation {
         !self.out.is_empty()
     }
 
-    /// Rows that are ready before all have been added.
+    /// Drains the rows that are ready before the input has ended.
     pub fn ready(&mut self) -> impl Iterator<Item = Row> + '_ {
         self.out.drain(..)
     }
 
-    /// The next rows of the answer, when all have been added. Looks at no more than the budget. Says
-    /// whether there may be others.
+    /// Emits output rows after the input has ended, processing at most `budget` rows. Returns
+    /// whether more may follow.
     ///
     /// # Errors
     /// As for [`add`](Aggregation::add).
@@ -295,7 +296,7 @@ impl Aggregation {
         Ok(true)
     }
 
-    /// Takes a row through the steps from this one on, up to one that keeps it.
+    /// Runs a row through the pipeline, starting at `from`, until a step buffers or drops it.
     fn pass(&mut self, from: usize, row: &mut Row) -> Result<(), SearchError> {
         for step in &mut self.steps[from..] {
             match step {

@@ -1,4 +1,4 @@
-//! Reads expressions.
+//! Expression parser.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use crate::error::{SearchError, text};
 use crate::run::TERMS;
 use crate::value::Value;
 
-/// The deepest nesting. The stack is used for each level, here and when a row is looked at.
+/// Maximum nesting depth. Both parsing and evaluation are recursive.
 const DEPTH_MAX: usize = 64;
 
-/// The most parts of an expression: all are looked at for each row.
+/// Maximum number of operands, which bounds the cost per row.
 const PARTS_MAX: usize = 1000;
 
-/// Finds the place of a property in rows.
+/// Resolves a property name to its column index.
 pub(crate) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize, SearchError> + 'r;
 
 struct Parser<'e, 'r> {
@@ -27,10 +27,10 @@ struct Parser<'e, 'r> {
 }
 
 impl Expression {
-    /// Reads an expression.
+    /// Parses an expression.
     ///
     /// # Errors
-    /// When it is not one, or a property or function is unknown.
+    /// On a syntax error or an unknown property or function.
     pub(crate) fn parse<'r>(
         expression: &[u8],
         resolve: &'r mut Resolve<'r>,
@@ -46,7 +46,7 @@ impl Expression {
 }
 
 impl<'e> Parser<'e, '_> {
-    /// Operands between operators that bind more than this.
+    /// Precedence climbing: parses operators with a precedence above `min_precedence`.
     fn binary(&mut self, least: u8) -> Result<Expression, SearchError> {
         let mut left = self.operand()?;
         while let Some((sign, operator, strength)) = self.operator().filter(|found| found.2 > least)
@@ -179,7 +179,7 @@ impl<'e> Parser<'e, '_> {
         Ok(Expression::Call(function, arguments))
     }
 
-    /// A text between quotation marks, which a backslash protects inside.
+    /// Parses a quoted string with backslash escapes.
     fn quoted(&mut self, quote: u8) -> Result<Value, SearchError> {
         let mut out = Vec::new();
         let mut at = self.at + 1;
@@ -231,7 +231,7 @@ impl<'e> Parser<'e, '_> {
         Ok(())
     }
 
-    /// What stands here has no place.
+    /// Returns a syntax error at the current position.
     fn unexpected(&self) -> SearchError {
         let rest = &self.expression[self.at..];
         let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len()).min(32);

@@ -1,4 +1,4 @@
-//! What `REDUCE` makes of the rows of a group.
+//! The `REDUCE` functions.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use hashbrown::HashTable;
 
 use crate::value::Value;
 
-/// The most values of a `RANDOM_SAMPLE`.
+/// Maximum size of a `RANDOM_SAMPLE`.
 pub(super) const SAMPLE_MAX: usize = 1000;
 
-/// A reducer and the place of the value that it looks at.
+/// A reducer and its input column.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Reducer {
     pub(super) kind: ReducerKind,
@@ -27,15 +27,15 @@ pub(super) enum ReducerKind {
     Min,
     Max,
     Deviation,
-    /// The value that this part of all others does not exceed.
+    /// The given quantile, from 0 to 1.
     Quantile(f64),
     ToList,
-    /// By another value, and whether its highest comes first.
+    /// Optionally ordered by another column: its index, and whether the order is descending.
     First(Option<(usize, bool)>),
     Sample(usize),
 }
 
-/// What a reducer knows of a group.
+/// A reducer's accumulator for one group.
 #[derive(Debug)]
 pub(super) enum State {
     Count(u64),
@@ -44,7 +44,7 @@ pub(super) enum State {
         count: u64,
     },
     Extreme(Option<f64>),
-    /// Running mean, and the squares of the distances from it.
+    /// Running mean and sum of squared deviations (Welford's algorithm).
     Spread {
         count: u64,
         mean: f64,
@@ -80,7 +80,7 @@ impl Reducer {
         }
     }
 
-    /// Takes a row into account. Tells how many bytes more the state takes.
+    /// Accumulates a row. Returns the state's growth in bytes.
     #[inline]
     pub(super) fn add(&self, state: &mut State, row: &[Value]) -> usize {
         let value = row.get(self.place).unwrap_or(&Value::Null);
@@ -92,7 +92,7 @@ impl Reducer {
             State::Distinct(distinct) => distinct.add(value),
             State::First(first) if !value.is_null() => self.add_first(first, value, row),
             State::Sample { seen, values, random } => self.sample(seen, values, random, value),
-            // As in Redis, an average is over all rows, also over those without the value.
+            // As in Redis, the average includes rows that lack the value.
             State::Total { sum, count } => {
                 *sum += value.number().unwrap_or(0.0);
                 *count += 1;
@@ -134,7 +134,7 @@ impl Reducer {
         0
     }
 
-    /// Takes a value if its rank is better than that of the one before.
+    /// Keeps `value` if its rank sorts before the current one.
     pub(super) fn take_first(
         &self,
         first: &mut Option<(Value, Value)>,
@@ -157,7 +157,7 @@ impl Reducer {
         }
     }
 
-    /// Each value has the same chance to stay.
+    /// Reservoir sampling.
     fn sample(
         &self,
         seen: &mut u64,
@@ -184,7 +184,7 @@ impl Reducer {
         0
     }
 
-    /// The result.
+    /// Computes the final value.
     pub(super) fn finish(&self, state: State) -> Value {
         Value::Number(match state {
             State::Count(count) => count as f64,
@@ -219,7 +219,7 @@ impl Reducer {
     }
 }
 
-/// Different values.
+/// A set of distinct values.
 #[derive(Debug)]
 pub(super) struct Distinct {
     hasher: FixedState,
@@ -232,7 +232,7 @@ impl Distinct {
         self.values.into_iter().collect()
     }
 
-    /// Tells how many bytes more there are.
+    /// Inserts a value. Returns the growth in bytes.
     pub(super) fn add(&mut self, value: &Value) -> usize {
         let value = value.plain();
         match value {
@@ -261,11 +261,11 @@ pub(super) fn are_same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// A hash that is the same for values that are.
+/// A hash consistent with `are_same`.
 pub(super) fn hash(hasher: &FixedState, value: &Value) -> u64 {
     match value {
         Value::Null => 0,
-        // Both zeros are the same number.
+        // All NaNs hash alike, as do positive and negative zero.
         Value::Number(number) if number.is_nan() => 1,
         Value::Number(number) => hasher.hash_one((number + 0.0).to_bits()),
         Value::Text(text) => hasher.hash_one(&**text),

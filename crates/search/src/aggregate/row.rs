@@ -1,21 +1,21 @@
-//! Rows on their way through the steps.
+//! Rows of the aggregation pipeline.
 
 use crate::document::Locator;
 use crate::value::Value;
 
-/// A document that fits, or a group of them.
+/// A matching document, or a group of documents.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Row {
-    /// Where the document is. Groups are nowhere.
+    /// The document's locator; `None` for a group.
     pub locator: Option<Locator>,
     /// The document's score.
     pub score: f64,
-    /// Its values, in the order of the names.
+    /// The values, in column order.
     pub values: Vec<Value>,
 }
 
 impl Row {
-    /// Bytes that it takes.
+    /// Memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         let inside: usize = self.values.iter().map(Value::heap_bytes).sum();
         size_of::<Row>() + self.values.len() * size_of::<Value>() + inside

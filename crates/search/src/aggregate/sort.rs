@@ -1,4 +1,4 @@
-//! Puts rows in order, or finds the first ones.
+//! Row sorting and top-k selection.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -6,22 +6,23 @@ use std::sync::Arc;
 
 use super::row::Row;
 
-/// What rows are sorted by.
+/// A sort order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Order {
-    /// The values that count, the most important first.
+    /// Sort keys, most significant first.
     pub(crate) keys: Vec<SortKey>,
-    /// Whether no value is less than any, as between groups. Documents without one come last always.
+    /// Whether null is the smallest value, as it is for groups. Documents without a value always
+    /// sort last.
     pub(crate) null_is_least: bool,
-    /// Equal rows come in the order in which they were found, or the other way round.
+    /// Whether ties are in reverse insertion order.
     pub(crate) last_first: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SortKey {
-    /// The best first.
+    /// Highest score first.
     Score,
-    /// A value by its place in the row, and whether the highest comes first.
+    /// A column index, and whether the order is descending.
     Value(usize, bool),
 }
 
@@ -34,7 +35,7 @@ impl Order {
                 match (a.is_null(), b.is_null()) {
                     _ if self.null_is_least && highest_first => b.order(a),
                     _ if self.null_is_least => a.order(b),
-                    // What has no value comes last in both directions.
+                    // Nulls sort last in both directions.
                     (false, false) if highest_first => b.order(a),
                     (false, false) => a.order(b),
                     (a, b) => a.cmp(&b),
@@ -45,7 +46,7 @@ impl Order {
     }
 }
 
-/// A row with what is needed to compare it.
+/// A heap entry: a row, its sequence number and the sort order.
 #[derive(Debug)]
 struct Ranked {
     row: Row,
@@ -75,21 +76,21 @@ impl PartialEq for Ranked {
 
 impl Eq for Ranked {}
 
-/// Sorts rows, of which it keeps as many as are wanted.
+/// Sorts rows, retaining the first `limit`.
 #[derive(Debug)]
 pub(crate) struct Sorter {
     order: Arc<Order>,
     limit: usize,
-    /// The last of those that are kept is on top.
+    /// Max-heap: the worst retained row is on top.
     kept: BinaryHeap<Ranked>,
-    /// The first one is on top. Rows come here when all are there.
+    /// Min-heap for output, filled after all rows have been added.
     sorted: BinaryHeap<Reverse<Ranked>>,
     added: u64,
     bytes: usize,
 }
 
 impl Sorter {
-    /// The place of the value that counts most.
+    /// Column index of the primary sort key.
     pub(super) fn first_place(&self) -> Option<usize> {
         let SortKey::Value(place, _) = self.order.keys.first()? else { return None };
         Some(*place)
@@ -106,12 +107,12 @@ impl Sorter {
         }
     }
 
-    /// Keeps so many rows. To be called before the first comes.
+    /// Sets the number of rows to retain. Call before adding any.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// Takes the row if it is one of the first so far.
+    /// Takes the row if it ranks within the limit.
     pub(crate) fn add(&mut self, row: &mut Row) {
         self.added += 1;
         if self.kept.len() >= self.limit {
@@ -120,7 +121,7 @@ impl Sorter {
             if order.is_gt() || (order.is_eq() && !self.order.last_first) {
                 return;
             }
-            let last = self.kept.pop().expect("there was one");
+            let last = self.kept.pop().expect("the heap is not empty");
             self.bytes -= last.row.bytes();
         }
         let row = std::mem::take(row);
@@ -128,22 +129,23 @@ impl Sorter {
         self.kept.push(Ranked { row, number: self.added, order: self.order.clone() });
     }
 
-    /// Whether it keeps as many rows as it may, and the last of them.
+    /// Returns whether the heap is full, and its worst row.
     pub(crate) fn last(&self) -> (bool, Option<&Row>) {
         (self.kept.len() >= self.limit, self.kept.peek().map(|last| &last.row))
     }
 
-    /// What the rows are sorted by first.
+    /// The primary sort key.
     pub(crate) fn first_key(&self) -> Option<SortKey> {
         self.order.keys.first().copied()
     }
 
-    /// How many rows were added, with those that were not kept.
+    /// Number of rows added, including discarded ones.
     pub(crate) fn added(&self) -> u64 {
         self.added
     }
 
-    /// The next row, when all have been added. Each is found when it is asked for, so nobody waits for all.
+    /// Returns the next row after all have been added. Pops lazily, to avoid stalling on a full
+    /// sort.
     pub(crate) fn next(&mut self) -> Option<Row> {
         if !self.kept.is_empty() {
             let kept = std::mem::take(&mut self.kept).into_vec();
@@ -154,7 +156,7 @@ impl Sorter {
         Some(first.row)
     }
 
-    /// Bytes of the rows.
+    /// Memory used by the rows, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -1,4 +1,4 @@
-//! Reads the steps of an `FT.AGGREGATE`.
+//! Parser for the steps of `FT.AGGREGATE`.
 
 use super::group::Grouping;
 use super::merge::Role;
@@ -11,48 +11,48 @@ use crate::error::{SearchError, text};
 use crate::query::Query;
 use crate::run::TERMS;
 
-/// The most steps: a row goes through all of them.
+/// Maximum number of steps, which bounds the cost per row.
 const STEPS_MAX: usize = 1000;
 
-/// The most values of a row, about: one step may still add some.
+/// Soft limit on columns per row: a single step may exceed it.
 const NAMES_MAX: usize = 1000;
 
-/// Sorted rows that the answer has if nobody says.
+/// Default row limit of `SORTBY`.
 pub(super) const SORTED_ROWS: usize = 10;
 
-/// A value that rows bring from the index or from the document.
+/// An input column, loaded from the index or the document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// What the steps call it.
+    /// The property name in the pipeline.
     pub name: Box<[u8]>,
-    /// The field, the path in a JSON document, or something that the query yields.
+    /// A field name, a JSON path, or a value produced by the query.
     pub field: Box<[u8]>,
-    /// Whether `LOAD` has asked for it.
+    /// Whether `LOAD` requested it.
     pub(crate) is_loaded: bool,
-    /// Where it stands in a row.
+    /// Column index in the row.
     pub(crate) place: usize,
 }
 
-/// Steps that have been read so far.
+/// Pipeline builder.
 #[derive(Debug)]
 pub(crate) struct Steps<'d> {
     definition: &'d Definition,
     seed: u64,
     sources: Vec<Source>,
     steps: Vec<Step>,
-    /// The values that rows have at this point.
+    /// The column names at this point in the pipeline.
     names: Vec<Box<[u8]>>,
-    /// How many values rows have up to the first group, if there was one.
+    /// Number of columns before the first `GROUPBY`, once one has been parsed.
     width: Option<usize>,
     loads_all: bool,
-    /// The place of the distance, if the query wants so many nearest vectors.
+    /// For a `KNN` query, the distance's column index and k.
     nearest: Option<(usize, usize)>,
-    /// Where rows of this stage are put in order and cut off.
+    /// The sort and limit steps of the current stage.
     arrangement: Option<Arrangement>,
 }
 
-/// `SORTBY` and `LIMIT` belong together, even with other steps between them, until the next `GROUPBY`. The later
-/// one changes what stands at the place of the first.
+/// Until the next `GROUPBY`, `SORTBY` and `LIMIT` form one unit, even with other steps between
+/// them. The later one takes effect at the position of the earlier one.
 #[derive(Debug, Clone, Copy)]
 struct Arrangement {
     place: usize,
@@ -60,7 +60,7 @@ struct Arrangement {
 }
 
 impl<'d> Steps<'d> {
-    /// Rows always have the distances that the query names.
+    /// Starts with a column for each distance that the query names.
     pub(crate) fn new(definition: &'d Definition, query: &Query, seed: u64) -> Steps<'d> {
         let mut steps = Steps {
             definition,
@@ -82,7 +82,7 @@ impl<'d> Steps<'d> {
         steps
     }
 
-    /// Reads the next step. Says whether there was one.
+    /// Parses the next step. Returns whether there was one.
     pub(crate) fn read(&mut self, arguments: &mut Arguments<'_>) -> Result<bool, SearchError> {
         if self.steps.len() > STEPS_MAX || self.names.len() > NAMES_MAX {
             let text = format!("There are more than {STEPS_MAX} steps or {NAMES_MAX} properties");
@@ -125,7 +125,7 @@ impl<'d> Steps<'d> {
         }
     }
 
-    /// The last group now knows how many values the rows behind it have.
+    /// Records the output width of the last `GROUPBY`, or the input width if there is none.
     fn close_group(&mut self) {
         let width = self.names.len();
         let last = self.steps.iter_mut().rev().find_map(|step| match step {
@@ -144,7 +144,7 @@ impl<'d> Steps<'d> {
         self.names.iter().position(|known| **known == *name)
     }
 
-    /// The place of a value, which comes from the index if nobody has made it.
+    /// Resolves a property to its column, adding an input column if no step produces it.
     fn find(&mut self, name: &[u8]) -> Option<usize> {
         if let Some(place) = self.known(name) {
             return Some(place);
@@ -247,7 +247,7 @@ impl<'d> Steps<'d> {
                 self.steps.insert(place, Step::Sort(sorter));
                 self.arrangement = Some(Arrangement { place, is_sorted: true });
                 if let Step::Limit { skip, left } = self.steps[place + 1] {
-                    // The later of the two says how many, unless no rows are wanted.
+                    // The later of the two sets the count, unless the limit is 0.
                     self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
                 }
             }
@@ -261,7 +261,7 @@ impl<'d> Steps<'d> {
         Ok(())
     }
 
-    /// Lets so many rows pass, after as many others.
+    /// Sets the stage's offset and row count.
     fn limit(&mut self, skip: usize, left: usize) {
         let limit = Step::Limit { skip, left };
         match self.arrangement {
@@ -380,8 +380,8 @@ impl<'d> Steps<'d> {
     }
 }
 
-/// The words of the next step, if one follows. If it is not written well, these are all that are left: who
-/// reads the step finds out what is wrong.
+/// Returns the next step's arguments, if any. For a malformed step, returns all remaining arguments
+/// and leaves the error to the step's parser.
 pub(crate) fn next_step<'a>(arguments: &mut Arguments<'a>) -> Option<&'a [&'a [u8]]> {
     let start = arguments.clone();
     if skip_step(arguments).transpose()?.is_err() {
@@ -390,7 +390,7 @@ pub(crate) fn next_step<'a>(arguments: &mut Arguments<'a>) -> Option<&'a [&'a [u
     Some(arguments.since(&start))
 }
 
-/// Reads a step without looking at what it says.
+/// Skips a step without interpreting it.
 fn skip_step(arguments: &mut Arguments<'_>) -> Result<Option<()>, SearchError> {
     if arguments.has("LOAD") {
         if !arguments.has("*") {
@@ -426,7 +426,7 @@ fn skip_name(arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
     if arguments.has("AS") { arguments.value("AS").map(|_| ()) } else { Ok(()) }
 }
 
-/// As many properties as the next argument says.
+/// Reads a count-prefixed property list.
 fn properties<'a>(arguments: &mut Arguments<'a>, of: &str) -> Result<&'a [&'a [u8]], SearchError> {
     let list = arguments.list(of)?;
     if list.len() > 3 * NAMES_MAX {
@@ -452,7 +452,7 @@ fn twice(name: &[u8]) -> SearchError {
     SearchError::new(format!("Property `{}` specified more than once", text(name)))
 }
 
-/// What a reducer's result is called if nobody says.
+/// The default alias of a reducer's result.
 fn default_name(reducer: &[u8], arguments: &[&[u8]]) -> Vec<u8> {
     let mut name = [b"__generated_alias", reducer].concat();
     for (number, argument) in arguments.iter().enumerate() {

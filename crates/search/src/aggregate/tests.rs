@@ -1,4 +1,4 @@
-//! Expressions against what Redis Stack answers, and limits.
+//! Tests of expressions against Redis Stack's replies, and of limits.
 
 use super::*;
 use crate::document::Locator;
@@ -48,7 +48,7 @@ fn expressions_have_the_values_of_redis() {
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Redis takes a sign before a digit for a part of the number, so it refuses these.
+/// Redis rejects these because it lexes a sign before a digit as part of the number.
 #[test]
 fn minus_stands_between_numbers_too() {
     for (expression, want) in
@@ -89,7 +89,7 @@ fn no_expression_takes_stack_or_memory_without_end() {
         assert_eq!(evaluate(&expression).unwrap_err().to_string(), want);
     }
     let definition = Definition::parse(&[b"SCHEMA", b"t", b"TEXT"]).unwrap();
-    // A text that doubles with each step.
+    // A string that doubles at each step.
     let mut steps: Vec<&[u8]> = vec![b"APPLY", b"'0123456789'", b"AS", b"x"];
     for _ in 0..60 {
         steps.extend([&b"APPLY"[..], b"format('%s%s',@x,@x)", b"AS", b"x"]);
@@ -97,7 +97,7 @@ fn no_expression_takes_stack_or_memory_without_end() {
     let mut aggregation = Aggregation::parse(&steps, &definition, &all(&definition), 1).unwrap();
     let mut batch = Batch { rows: vec![(Locator(1), 1.0)], ..Batch::default() };
     let error = aggregation.add(&mut batch).unwrap_err();
-    assert_eq!(error.to_string(), "format: the text would be too long");
+    assert_eq!(error.to_string(), "format: the result would be too long");
 }
 
 #[test]

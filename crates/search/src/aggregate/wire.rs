@@ -1,4 +1,4 @@
-//! Rows on their way to another node.
+//! Wire encoding of rows exchanged between nodes.
 
 use super::Row;
 use crate::value::{Matches, Value};
@@ -9,17 +9,17 @@ const TEXT: u8 = 2;
 const LIST: u8 = 3;
 const MATCHES: u8 = 4;
 
-/// Lists in lists: reducers know no deeper ones.
+/// Maximum list nesting depth. Reducers produce nothing deeper.
 const DEPTH_MAX: usize = 4;
 
 impl Row {
-    /// Writes the score and the values. Where the document is means nothing to others.
+    /// Encodes the score and values. The locator is node-local and is omitted.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.score.to_le_bytes());
         write_values(&self.values, out);
     }
 
-    /// Reads a row that was written so, and leaves what stands behind it.
+    /// Decodes one row and advances `input` past it.
     pub fn read(input: &mut &[u8]) -> Option<Row> {
         let score = f64::from_le_bytes(take(input)?);
         Some(Row { locator: None, score, values: read_values(input, 0)? })
@@ -54,7 +54,7 @@ fn write_values(values: &[Value], out: &mut Vec<u8>) {
 
 fn read_values(input: &mut &[u8], depth: usize) -> Option<Vec<Value>> {
     let count = u32::from_le_bytes(take(input)?);
-    // Nothing is reserved for a count: it is another's word.
+    // The count is untrusted, so do not preallocate.
     let mut values = Vec::new();
     for _ in 0..count {
         let [mark] = take(input)?;

@@ -6,60 +6,60 @@ use crate::shape::Surface;
 /// A field of an index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Field {
-    /// Where its content is: a hash's field, or a path in a JSON document.
+    /// The hash field or JSON path to read.
     pub source: Box<[u8]>,
-    /// What queries call it.
+    /// The name used in queries.
     pub name: Box<[u8]>,
-    /// What it holds.
+    /// The field type.
     pub kind: FieldKind,
     /// `SORTABLE`.
     pub sortable: bool,
     /// `UNF`: sorted as written, not in lower case.
     pub unnormalized: bool,
-    /// `NOINDEX`: can be sorted by, not searched.
+    /// `NOINDEX`: sortable but not searchable.
     pub no_index: bool,
-    /// `INDEXMISSING`: documents without it can be asked for.
+    /// `INDEXMISSING`: allows querying for documents that lack the field.
     pub index_missing: bool,
-    /// `INDEXEMPTY`: the empty text can be asked for.
+    /// `INDEXEMPTY`: allows querying for the empty string.
     pub index_empty: bool,
 }
 
-/// What a field holds.
+/// A field type and its options.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FieldKind {
-    /// Words.
+    /// Full text.
     Text(TextOptions),
-    /// Names that are compared as a whole.
+    /// Exact-match strings.
     Tag(TagOptions),
     /// Numbers.
     Numeric,
-    /// Places on earth.
+    /// Geographic coordinates.
     Geo,
     /// Points and polygons.
     Shape(Surface),
-    /// Vectors, found by distance.
+    /// Vectors for similarity search.
     Vector(VectorOptions),
 }
 
 /// Options of `TEXT`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TextOptions {
-    /// Its bit in the postings.
+    /// The field's bit in a posting's field mask.
     pub bit: u8,
-    /// How much a word in it counts.
+    /// Scoring weight of the field's terms.
     pub weight: f64,
     /// `NOSTEM`.
     pub no_stem: bool,
-    /// `WITHSUFFIXTRIE`: endings and parts of words are found quickly.
+    /// `WITHSUFFIXTRIE`: speeds up suffix and infix queries.
     pub suffixes: bool,
-    /// `PHONETIC`: words that sound alike are found, too.
+    /// `PHONETIC`: enables phonetic matching.
     pub phonetic: bool,
 }
 
 /// Options of `TAG`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TagOptions {
-    /// What stands between two tags. JSON arrays need none.
+    /// The tag separator. JSON arrays need none.
     pub separator: Option<u8>,
     /// `CASESENSITIVE`.
     pub case_sensitive: bool,

@@ -1,8 +1,8 @@
-//! Languages, and the stems of their words.
+//! Languages and stemming.
 
 use frostem::{Algorithm, Stemmer};
 
-/// A language that documents and queries can name.
+/// A supported document or query language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[allow(missing_docs)]
 pub enum Language {
@@ -38,16 +38,16 @@ pub enum Language {
     Yiddish,
 }
 
-/// Every language with its name and its rules for stems.
+/// The name and stemming algorithm of each language.
 const LANGUAGES: &[(Language, &str, Algorithm)] = &[
     (Language::Arabic, "arabic", Algorithm::Arabic),
     (Language::Armenian, "armenian", Algorithm::Armenian),
     (Language::Basque, "basque", Algorithm::Basque),
     (Language::Catalan, "catalan", Algorithm::Catalan),
-    // Its own words have no endings. Those in Latin letters are taken for English.
+    // Chinese is not inflected. Latin-script words are stemmed as English.
     (Language::Chinese, "chinese", Algorithm::English),
     (Language::Danish, "danish", Algorithm::Danish),
-    // The older rules are the ones that Redis has.
+    // Redis uses the older Porter stemmer.
     (Language::Dutch, "dutch", Algorithm::DutchPorter),
     (Language::English, "english", Algorithm::English),
     (Language::Finnish, "finnish", Algorithm::Finnish),
@@ -74,24 +74,24 @@ const LANGUAGES: &[(Language, &str, Algorithm)] = &[
 ];
 
 impl Language {
-    /// The language of this name, in any case.
+    /// Looks up a language by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Language> {
         let found =
             LANGUAGES.iter().find(|(_, known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(language, ..)| *language)
     }
 
-    /// Its name.
+    /// The language's name.
     pub fn name(self) -> &'static str {
         self.row().1
     }
 
-    /// The stem of a word in lower case.
+    /// Stems a lowercase word.
     pub(crate) fn stem(self, word: &str) -> String {
         Stemmer::new(self.row().2).stem(word).into()
     }
 
-    /// Whether the stem of a word is known to begin as the word does.
+    /// Whether stemming is guaranteed to preserve the word's first letter.
     pub(crate) fn keeps_first_letter(self, word: &str) -> bool {
         self == Language::English && word.starts_with(|first: char| first.is_ascii_alphanumeric())
     }

@@ -1,4 +1,4 @@
-//! What an index is about: which keys, which fields of theirs, and how these are read.
+//! Index definitions: key selection, schema and options.
 
 mod field;
 mod language;
@@ -16,10 +16,10 @@ pub use vector::{HnswOptions, Metric, NumberType, VectorAlgorithm, VectorOptions
 
 use crate::text::StopWords;
 
-/// The most fields of an index. A document is checked against each of them.
+/// Maximum number of fields per index. Every document is checked against all of them.
 pub const FIELDS_MAX: usize = 1024;
 
-/// The most `TEXT` fields: each has a bit in the postings.
+/// Maximum number of `TEXT` fields: each takes one bit of a posting's field mask.
 pub const TEXT_FIELDS_MAX: usize = 128;
 
 /// The type of the keys that are indexed.
@@ -35,53 +35,53 @@ pub enum KeyType {
 /// An index as `FT.CREATE` defines it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Definition {
-    /// Which keys are indexed.
+    /// The type of the indexed keys.
     pub key_type: KeyType,
-    /// Keys that begin with one of these are indexed. One is empty if all are.
+    /// Key prefixes to index. An empty prefix matches all keys.
     pub prefixes: Vec<Box<[u8]>>,
-    /// An expression that a document fulfils to be indexed.
+    /// An expression that a document must satisfy to be indexed.
     pub filter: Option<Box<[u8]>>,
-    /// The language of documents that name none.
+    /// Default document language.
     pub language: Language,
-    /// The field in which a document names its language.
+    /// The field that holds a document's language.
     pub language_field: Option<Box<[u8]>>,
-    /// The score of documents that name none, 0 to 1.
+    /// Default document score, from 0 to 1.
     pub score: f64,
-    /// The field in which a document names its score.
+    /// The field that holds a document's score.
     pub score_field: Option<Box<[u8]>>,
-    /// The field whose content goes to the scorer.
+    /// The field that holds the payload passed to the scorer.
     pub payload_field: Option<Box<[u8]>>,
-    /// What the index leaves out, and how it was asked for.
+    /// Index-level flags.
     pub options: IndexOptions,
-    /// Seconds without a query after which the index goes.
+    /// Idle time in seconds after which the index is dropped.
     pub temporary_seconds: Option<u64>,
     /// Words that are not indexed.
     pub stop_words: StopWords,
-    /// Words that mean the same.
+    /// Synonym groups.
     pub synonyms: Synonyms,
     /// The fields, in the order of the definition.
     pub fields: Vec<Field>,
 }
 
-/// Words of `FT.CREATE` that stand alone.
+/// The flags of `FT.CREATE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct IndexOptions {
     /// `NOOFFSETS`: no positions, so no phrases.
     pub no_offsets: bool,
     /// `NOHL`: no highlighting.
     pub no_highlights: bool,
-    /// `NOFIELDS`: words are not told apart by field.
+    /// `NOFIELDS`: postings have no field mask.
     pub no_fields: bool,
-    /// `NOFREQS`: each word counts once a document.
+    /// `NOFREQS`: each term counts once per document.
     pub no_frequencies: bool,
-    /// `MAXTEXTFIELDS`: more than 32 text fields will come.
+    /// `MAXTEXTFIELDS`: more than 32 text fields are expected.
     pub many_text_fields: bool,
     /// `SKIPINITIALSCAN`: keys that exist already are not indexed.
     pub skip_initial_scan: bool,
 }
 
 impl Definition {
-    /// One without fields.
+    /// A definition with defaults and no fields.
     fn empty() -> Definition {
         Definition {
             key_type: KeyType::Hash,
@@ -100,32 +100,33 @@ impl Definition {
         }
     }
 
-    /// The number of the field that queries call so.
+    /// Looks up a field's index by name.
     pub fn field(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| *field.name == *name)
     }
 
-    /// Where a document names its language.
+    /// The field or path that holds a document's language.
     pub fn language_source(&self) -> Option<&[u8]> {
         self.source(self.language_field.as_deref(), b"__language")
     }
 
-    /// Where a document names its score.
+    /// The field or path that holds a document's score.
     pub fn score_source(&self) -> Option<&[u8]> {
         self.source(self.score_field.as_deref(), b"__score")
     }
 
-    /// Where a document has its payload.
+    /// The field or path that holds a document's payload.
     pub fn payload_source(&self) -> Option<&[u8]> {
         self.source(self.payload_field.as_deref(), b"__payload")
     }
 
-    /// All three. They say something about a document, and replies do not show them among its fields.
+    /// The language, score and payload sources. They are metadata, which replies omit from a
+    /// document's fields.
     pub fn own_sources(&self) -> impl Iterator<Item = &[u8]> {
         [self.language_source(), self.score_source(), self.payload_source()].into_iter().flatten()
     }
 
-    /// Hashes have it where `FT.ADD` writes it, unless the definition says something else.
+    /// For hashes, defaults to the field that `FT.ADD` writes.
     fn source<'s>(&self, named: Option<&'s [u8]>, usual: &'s [u8]) -> Option<&'s [u8]> {
         named.or((self.key_type == KeyType::Hash).then_some(usual))
     }

@@ -11,10 +11,10 @@ use crate::shape::Surface;
 use crate::text::StopWords;
 
 impl Definition {
-    /// Reads what stands behind the index's name in `FT.CREATE`.
+    /// Parses the arguments after the index name in `FT.CREATE`.
     ///
     /// # Errors
-    /// When a word is unknown, an argument is missing or unfit, or fields contradict each other.
+    /// On an unknown option, a missing or invalid argument, or conflicting fields.
     pub fn parse(arguments: &[&[u8]]) -> Result<Definition, SearchError> {
         let mut definition = Definition::empty();
         let mut arguments = Arguments::new(arguments);
@@ -27,7 +27,8 @@ impl Definition {
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Box::default());
         }
-        // `FT.ALTER` can add a field such as `weight`. In the stored definition it follows the options of another.
+        // `FT.ALTER` can add a field named like an option, such as `weight`. In the stored
+        // definition it follows another field's options.
         let mut again = arguments.preferring_fields();
         if let Err(error) = definition.add_fields(&mut arguments) {
             definition.fields.clear();
@@ -39,7 +40,7 @@ impl Definition {
         Ok(definition)
     }
 
-    /// Adds fields as they stand behind `SCHEMA` or `SCHEMA ADD`. After an error none is added.
+    /// Adds the fields that follow `SCHEMA` or `SCHEMA ADD`. Adds none on error.
     ///
     /// # Errors
     /// As for [`parse`](Definition::parse).
@@ -87,9 +88,9 @@ impl Definition {
             b"NOFREQS" => options.no_frequencies = true,
             b"MAXTEXTFIELDS" => options.many_text_fields = true,
             b"SKIPINITIALSCAN" => options.skip_initial_scan = true,
-            // Indexing never holds up writers, with this word or without.
+            // Ignored: indexing never blocks writers.
             b"ASYNC" => {}
-            // The module's first version had such an index.
+            // Ignored: a legacy option of the module's first version.
             b"NOSCOREIDX" => {}
             b"TEMPORARY" => self.temporary_seconds = Some(arguments.number("TEMPORARY")?),
             b"STOPWORDS" => self.stop_words = StopWords::new(arguments.list("STOPWORDS")?),
@@ -152,7 +153,7 @@ impl Definition {
         let mut field = Field {
             source: source.into(),
             name: name.into(),
-            // Numbers, JSON and tags whose case counts are never changed for sorting.
+            // Numbers, JSON values and case-sensitive tags are never normalized for sorting.
             unnormalized: kind == FieldKind::Numeric
                 || keeps_case
                 || self.key_type == KeyType::Json,
@@ -162,7 +163,7 @@ impl Definition {
             index_missing: options.missing,
             index_empty: options.empty,
         };
-        // These come last, so a field that is called like one of the others can follow.
+        // These come last, so they can be followed by a field named like one of the other options.
         loop {
             if matches!(field.kind, FieldKind::Vector(_)) {
                 break;
@@ -248,7 +249,7 @@ impl Definition {
     }
 }
 
-/// Options that several kinds of fields have, between their own.
+/// Options shared by several field types, interleaved with the type-specific ones.
 #[derive(Default)]
 struct Common {
     missing: bool,
@@ -269,7 +270,7 @@ impl Common {
     }
 }
 
-/// Redis has one algorithm and takes four languages, which it then treats alike.
+/// Redis supports one algorithm and accepts four languages, which it treats identically.
 fn check_matcher(name: &[u8]) -> Result<(), SearchError> {
     if [&b"dm:en"[..], b"dm:fr", b"dm:pt", b"dm:es"].contains(&name) {
         return Ok(());
@@ -280,7 +281,7 @@ fn check_matcher(name: &[u8]) -> Result<(), SearchError> {
     ))
 }
 
-/// The language of this name.
+/// Parses a language name.
 fn parse_language(name: &[u8]) -> Result<Language, SearchError> {
     Language::named(name).ok_or(SearchError::new("Invalid language"))
 }

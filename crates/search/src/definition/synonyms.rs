@@ -1,4 +1,4 @@
-//! Words that mean the same.
+//! Synonym groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use crate::error::SearchError;
 use crate::text::normalize;
 
-/// The most words of a group: a query for one of them looks for all.
+/// Maximum group size: a query for one word expands to all of them.
 const GROUP_WORDS_MAX: usize = 1000;
 
-/// The groups of `FT.SYNUPDATE`. A query for a word also finds the others of its groups.
+/// The groups of `FT.SYNUPDATE`. A query term also matches the other words in its groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Synonyms {
     groups: BTreeMap<Box<[u8]>, Arc<BTreeSet<Box<str>>>>,
     of_words: BTreeMap<Box<str>, BTreeSet<Box<[u8]>>>,
 }
 
-/// A group of words.
+/// A synonym group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) name: Box<[u8]>,
@@ -24,10 +24,10 @@ pub(crate) struct Group {
 }
 
 impl Synonyms {
-    /// Adds words to a group. Gives those that it did not have.
+    /// Adds words to a group. Returns the newly added ones.
     ///
     /// # Errors
-    /// When the group would have too many.
+    /// If the group would exceed the size limit.
     pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Box<str>>, SearchError> {
         let known = self.groups.get(group).cloned().unwrap_or_default();
         let mut all = BTreeSet::clone(&known);
@@ -48,7 +48,7 @@ impl Synonyms {
         Ok(new)
     }
 
-    /// Whether no word has any.
+    /// Whether there are no synonyms.
     pub fn is_empty(&self) -> bool {
         self.of_words.is_empty()
     }
@@ -58,7 +58,7 @@ impl Synonyms {
         self.of_words.iter().map(|(word, groups)| (&**word, groups.iter().map(|name| &**name)))
     }
 
-    /// The groups of a word in lower case.
+    /// The groups that contain a lowercase word.
     pub(crate) fn groups(&self, word: &str) -> Vec<Group> {
         let names = self.of_words.get(word).into_iter().flatten();
         names.map(|name| Group { name: name.clone(), words: self.groups[name].clone() }).collect()

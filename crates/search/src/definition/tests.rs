@@ -1,4 +1,4 @@
-//! `FT.CREATE` as Redis Stack 7.4.1 takes it.
+//! `FT.CREATE` parsing, checked against Redis Stack 7.4.1.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn parse(words: &str) -> Result<Definition, String> {
     Definition::parse(&words).map_err(|error| error.to_string())
 }
 
-/// Answers of the oracle, word for word.
+/// The expected errors are Redis Stack's, verbatim.
 #[test]
 fn mistakes_are_told_as_in_redis() {
     for (words, want) in [

@@ -3,50 +3,50 @@
 use crate::arguments::{Arguments, OUTSIDE};
 use crate::error::{SearchError, text};
 
-/// The most numbers of a vector, as in Redis.
+/// Maximum number of dimensions, as in Redis.
 const DIMENSIONS_MAX: usize = 32_768;
 
-/// The most links of a row. More never helped anybody, and each row reserves room for them.
+/// Maximum `M`. Higher values bring no benefit, and each row reserves space for its links.
 const LINKS_MAX: usize = 512;
 
-/// The most candidates that are looked at when a row is linked or searched for.
+/// Maximum `EF_CONSTRUCTION` and `EF_RUNTIME`.
 const CANDIDATES_MAX: usize = 4_096;
 
-/// Another graph of Redis 8.2. Ours serves in its place, with as many links and candidates.
+/// A graph algorithm added in Redis 8.2. Mapped to HNSW with the same degree and candidate counts.
 const VAMANA: &str = "SVS-VAMANA";
 
 /// Options of `VECTOR`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VectorOptions {
-    /// How near vectors are found.
+    /// The search algorithm.
     pub algorithm: VectorAlgorithm,
-    /// The numbers of which a vector consists.
+    /// The element type.
     pub number: NumberType,
-    /// How many there are.
+    /// Number of elements per vector.
     pub dimensions: usize,
-    /// What near means.
+    /// The distance metric.
     pub metric: Metric,
 }
 
-/// How near vectors are found.
+/// A nearest-neighbour search algorithm.
 #[derive(Debug, Clone, PartialEq)]
 pub enum VectorAlgorithm {
-    /// By looking at all of them.
+    /// Brute-force search.
     Flat,
-    /// By a graph whose links lead to near ones.
+    /// Approximate search in an HNSW graph.
     Hnsw(HnswOptions),
 }
 
-/// Settings of the graph.
+/// HNSW parameters.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HnswOptions {
-    /// Links of a row in each layer, twice as many in the lowest.
+    /// `M`: links per row in each layer, doubled in layer 0.
     pub links: usize,
-    /// Candidates when a row is linked.
+    /// `EF_CONSTRUCTION`: candidate list size during insertion.
     pub build_candidates: usize,
-    /// Candidates of a search.
+    /// `EF_RUNTIME`: candidate list size during search.
     pub search_candidates: usize,
-    /// How far beyond a range a search looks, as a part of it.
+    /// `EPSILON`: relative margin by which a range search explores beyond its radius.
     pub epsilon: f64,
 }
 
@@ -56,7 +56,7 @@ impl Default for HnswOptions {
     }
 }
 
-/// The numbers of which a vector consists.
+/// A vector's element type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NumberType {
     /// `FLOAT32`
@@ -83,7 +83,7 @@ impl NumberType {
         ("UINT8", NumberType::UInt8),
     ];
 
-    /// Bytes of a number.
+    /// Element size in bytes.
     pub const fn bytes(self) -> usize {
         match self {
             NumberType::Float64 => 8,
@@ -99,14 +99,14 @@ impl NumberType {
     }
 }
 
-/// What near means.
+/// A distance metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
-    /// The square of the distance.
+    /// Squared Euclidean distance.
     L2,
-    /// One less the inner product.
+    /// One minus the inner product.
     InnerProduct,
-    /// One less the cosine of the angle.
+    /// One minus the cosine similarity.
     Cosine,
 }
 
@@ -130,7 +130,7 @@ fn value_of<T: Copy>(names: &[(&str, T)], name: &[u8]) -> Option<T> {
 }
 
 impl VectorOptions {
-    /// Reads what stands behind `VECTOR`: an algorithm, a count, pairs of names and values.
+    /// Parses the arguments after `VECTOR`: an algorithm, a count, and name-value pairs.
     pub(super) fn parse(arguments: &mut Arguments<'_>) -> Result<VectorOptions, SearchError> {
         let name = arguments.value("vector similarity algorithm")?;
         let is_it = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
@@ -168,13 +168,13 @@ impl VectorOptions {
         })
     }
 
-    /// Bytes of a vector.
+    /// Vector size in bytes.
     pub fn bytes(&self) -> usize {
         self.dimensions * self.number.bytes()
     }
 }
 
-/// What has been read so far.
+/// The parameters parsed so far.
 #[derive(Default)]
 struct Parameters {
     algorithm: &'static str,
@@ -185,7 +185,7 @@ struct Parameters {
 }
 
 impl Parameters {
-    /// Reads the value behind a name.
+    /// Parses the value of parameter `name`.
     fn parameter(&mut self, name: &[u8], arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let algorithm = self.algorithm;
         let (hnsw, vamana) = (algorithm == "HNSW", algorithm == VAMANA);
@@ -203,7 +203,7 @@ impl Parameters {
                 let found = value_of(&Metric::ALL, arguments.value(&of)?);
                 self.metric = Some(found.ok_or_else(|| unknown_for(&of))?);
             }
-            // Both only told Redis how much memory to reserve.
+            // Ignored: in Redis these two are only preallocation hints.
             b"INITIAL_CAP" => drop(arguments.number::<u64>(&of("initial cap"))?),
             b"BLOCK_SIZE" if algorithm == "FLAT" => {
                 arguments.number::<u64>(&of("block size"))?;
@@ -225,7 +225,7 @@ impl Parameters {
             b"SEARCH_WINDOW_SIZE" if vamana => {
                 graph.search_candidates = bounded(arguments, &of("window size"), CANDIDATES_MAX)?;
             }
-            // Vectors are kept as they come.
+            // Ignored: vectors are stored uncompressed.
             b"COMPRESSION" if vamana => drop(arguments.value(&of("compression"))?),
             b"TRAINING_THRESHOLD" | b"REDUCE" if vamana => {
                 arguments.number::<u64>(&of("compression"))?;

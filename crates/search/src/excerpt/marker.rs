@@ -1,4 +1,4 @@
-//! Finds the words of a query in the texts of a reply.
+//! Finds query terms in the returned text fields.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,49 +13,49 @@ use crate::plan::rarity;
 use crate::query::{Kind, Node, Query};
 use crate::text::{StopWords, TermKind, Words, sound};
 
-/// Patterns that are looked for in each word of a text. Others are not marked.
+/// Maximum number of patterns matched against each word. Further patterns are not highlighted.
 const PATTERNS_MAX: usize = 64;
 
-/// Shows fields of a reply as `HIGHLIGHT` and `SUMMARIZE` want it.
+/// Applies `HIGHLIGHT` and `SUMMARIZE` to returned fields.
 #[derive(Debug, Clone)]
 pub struct Marker {
     excerpts: Excerpts,
     fields: BTreeMap<Box<[u8]>, TextOptions>,
     stop_words: StopWords,
-    /// By their kinds.
+    /// Indexed by term kind.
     terms: [BTreeMap<Box<str>, Wanted>; 3],
     patterns: Vec<(Pattern, Wanted)>,
     language: Language,
 }
 
-/// What is known of a term.
+/// A query term to highlight.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
-    /// The text fields in which it counts.
+    /// Mask of the text fields that the term applies to.
     fields: u128,
-    /// How much it says, as few documents have it.
+    /// Inverse document frequency.
     rarity: f64,
     number: usize,
 }
 
-/// A word that the query looked for.
+/// An occurrence of a query term.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Mark {
-    /// Its bytes.
+    /// Byte range in the text.
     pub(super) start: usize,
     pub(super) end: usize,
-    /// Which of the words it is.
+    /// Token position.
     pub(super) position: usize,
-    /// Which term it fits, and how much that says.
+    /// Index of the matched term, and its IDF.
     pub(super) term: usize,
     pub(super) rarity: f64,
 }
 
 impl Marker {
-    /// Takes up the words of a query.
+    /// Collects the query's terms.
     ///
     /// # Errors
-    /// When the index was made without what this needs.
+    /// If the index was created with `NOOFFSETS` or `NOHL`.
     pub(crate) fn new(
         index: &Index,
         query: &Query,
@@ -117,12 +117,12 @@ impl Marker {
         self.terms[kind as usize].entry(term.into()).or_insert(wanted).fields |= fields;
     }
 
-    /// How many terms and patterns there are.
+    /// Number of terms and patterns.
     fn count(&self) -> usize {
         self.terms.iter().map(BTreeMap::len).sum::<usize>() + self.patterns.len()
     }
 
-    /// A field's text as the reply has it.
+    /// Renders a field's text for the reply.
     pub fn show<'t>(&self, field: &[u8], text: &'t [u8]) -> Cow<'t, [u8]> {
         let (Some(excerpt), Some(options)) = (self.excerpts.of(field), self.fields.get(field))
         else {
@@ -149,7 +149,8 @@ impl Marker {
         marks
     }
 
-    /// Whether a word may have one of the query's stems. To find its own takes longer than all the rest.
+    /// Cheap check for whether a word can have one of the query's stems. Stemming would dominate
+    /// the cost.
     fn may_have_stem(&self, word: &str) -> bool {
         let stems = &self.terms[TermKind::Stem as usize];
         match word.get(..1).filter(|_| self.language.keeps_first_letter(word)) {

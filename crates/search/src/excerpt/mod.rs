@@ -1,4 +1,4 @@
-//! `HIGHLIGHT` and `SUMMARIZE`: parts of a text around the words that were looked for.
+//! `HIGHLIGHT` and `SUMMARIZE`: text fragments around the matched terms.
 
 mod marker;
 mod options;

@@ -1,4 +1,4 @@
-//! What `HIGHLIGHT` and `SUMMARIZE` say, and of which fields.
+//! Options of `HIGHLIGHT` and `SUMMARIZE`.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,17 @@ use crate::arguments::Arguments;
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
 
-/// What `HIGHLIGHT` and `SUMMARIZE` say of the fields of a reply.
+/// The `HIGHLIGHT` and `SUMMARIZE` options for all returned fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Excerpts {
-    /// For fields that are not named, and for what is not said of those that are.
+    /// Defaults for options that are not set per field.
     general: Excerpt,
-    /// Fields that are named here or by `RETURN`. Others are left as they are, unless there are none.
+    /// Fields listed in these options or in `RETURN`. If there are any, other fields are left
+    /// unchanged.
     fields: BTreeMap<Box<[u8]>, Excerpt>,
 }
 
-/// How a field is shown.
+/// Rendering options for one field.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Excerpt {
     /// `HIGHLIGHT`
@@ -24,12 +25,12 @@ pub struct Excerpt {
     pub summary: Option<Summary>,
 }
 
-/// What stands around the words that were looked for.
+/// The tags that wrap matched terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tags {
-    /// Before a word.
+    /// Opening tag.
     pub open: Box<[u8]>,
-    /// Behind it.
+    /// Closing tag.
     pub close: Box<[u8]>,
 }
 
@@ -42,11 +43,11 @@ impl Default for Tags {
 /// `SUMMARIZE`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// `FRAGS`: the most parts.
+    /// `FRAGS`: maximum number of fragments.
     pub parts_max: usize,
-    /// `LEN`: words of a part.
+    /// `LEN`: words per fragment.
     pub words: usize,
-    /// `SEPARATOR`: what stands behind each part.
+    /// `SEPARATOR`: appended to each fragment.
     pub separator: Box<[u8]>,
 }
 
@@ -57,7 +58,7 @@ impl Default for Summary {
 }
 
 impl Excerpts {
-    /// How this field is shown, if not as it is.
+    /// The options for a field, or `None` if it is returned unchanged.
     pub fn of(&self, field: &[u8]) -> Option<Excerpt> {
         let own = self.fields.get(field);
         if own.is_none() && !self.fields.is_empty() {
@@ -71,13 +72,13 @@ impl Excerpts {
         (shown != Excerpt::default()).then_some(shown)
     }
 
-    /// Whether all fields are shown as they are.
+    /// Whether all fields are returned unchanged.
     pub fn is_empty(&self) -> bool {
         let nothing = Excerpt::default();
         self.general == nothing && self.fields.values().all(|own| *own == nothing)
     }
 
-    /// `RETURN` names this field.
+    /// Registers a field listed in `RETURN`.
     pub(crate) fn show(&mut self, field: &[u8]) {
         self.field(field);
     }

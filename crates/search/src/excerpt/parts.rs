@@ -1,25 +1,25 @@
-//! Writes marked words, and parts of a text around them.
+//! Renders highlights and summary fragments.
 
 use super::marker::Mark;
 use super::{Excerpt, Summary, Tags};
 use crate::text::is_separator;
 
-/// Words between two marked ones that stand in one part at most.
+/// Maximum distance in words between consecutive matches in a fragment.
 const GAP_MAX: usize = 8;
 
-/// Bytes that a word is assumed to have, with a space.
+/// Assumed word length in bytes, including a space.
 const WORD_BYTES: usize = 6;
 
-/// A part of a text that has marked words.
+/// A text fragment that contains matches.
 #[derive(Debug, PartialEq)]
 struct Part {
-    /// Which of the marks.
+    /// Range of indexes into the marks.
     marks: std::ops::Range<usize>,
-    /// How much its words say.
+    /// Sum of the IDFs of its distinct terms.
     score: f64,
 }
 
-/// A text with its marked words.
+/// Renders a highlighted or summarized text.
 pub(super) fn show(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
     let mut out = Vec::new();
     let tags = excerpt.tags.as_ref();
@@ -41,7 +41,7 @@ pub(super) fn show(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
     out
 }
 
-/// Copies a text with one space between its words, however many there are, and line breaks.
+/// Copies text, collapsing each run of whitespace to one space.
 fn copy_joined(text: &[u8], out: &mut Vec<u8>) {
     for &byte in text {
         if !byte.is_ascii_whitespace() {
@@ -61,7 +61,7 @@ fn write(
     copy: impl Fn(&[u8], &mut Vec<u8>),
 ) {
     let mut at = bytes.start;
-    // Chinese characters touch each other, and are marked together.
+    // Adjacent matches, such as Chinese characters, share one pair of tags.
     let runs = marks.chunk_by(|mark, next| mark.end == next.start);
     for (run, tags) in runs.filter_map(|run| Some((run, tags?))) {
         let (start, end) = (run[0].start, run[run.len() - 1].end);
@@ -74,7 +74,7 @@ fn write(
     copy(&text[at..bytes.end], out);
 }
 
-/// What stands for a text that has none of the words: its first ones.
+/// The summary of a text without matches: its first words.
 fn beginning<'t>(summary: &Summary, text: &'t str) -> &'t str {
     let words = summary.words.saturating_mul(summary.parts_max).saturating_add(1);
     let bytes = words.saturating_mul(WORD_BYTES);
@@ -96,7 +96,7 @@ fn parts(marks: &[Mark]) -> Vec<Part> {
         }
         let part = parts.last_mut().expect("the first mark begins one");
         part.marks.end = number + 1;
-        // A word that comes again says no more.
+        // Repeated terms do not add to the score.
         if !terms.contains(&mark.term) {
             terms.push(mark.term);
             part.score += mark.rarity;
@@ -105,7 +105,7 @@ fn parts(marks: &[Mark]) -> Vec<Part> {
     parts
 }
 
-/// The parts that say most, in the order of the text.
+/// The highest-scoring fragments, in text order.
 fn best(mut parts: Vec<Part>, count: usize) -> Vec<Part> {
     parts.sort_by(|a, b| b.score.total_cmp(&a.score));
     parts.truncate(count);
@@ -113,7 +113,7 @@ fn best(mut parts: Vec<Part>, count: usize) -> Vec<Part> {
     parts
 }
 
-/// The bytes of a part, with so many words about.
+/// The byte range of a fragment with about `words` words of context.
 fn surroundings(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<usize> {
     let (first, last) = (&marks[0], &marks[marks.len() - 1]);
     let between = last.position - first.position + 1 - marks.len();
@@ -124,15 +124,15 @@ fn surroundings(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<usi
     let bytes = (left / 2).saturating_mul(WORD_BYTES);
     let text = text.as_bytes();
     let is_gap = |at: usize| text.get(at).is_none_or(|&byte| is_separator(byte));
-    // Whole words only, from their first letters to their last ones.
+    // Cut only at word boundaries.
     let begins = |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1));
-    // The end of the text ends no word, as in Redis.
+    // As in Redis, the end of the text is not a word boundary.
     let ends = |at: &usize| *at < text.len() && is_gap(*at) && !is_gap(at - 1);
     let lowest = (first.start + 1).saturating_sub(bytes).min(first.start);
     let highest = last.end.saturating_add(bytes).min(text.len());
     let start = (lowest..first.start).find(begins).unwrap_or(first.start);
     let end = (last.end + 1..=highest).rfind(ends);
-    // Where no word fits, at least what ends this one is shown.
+    // If no further word fits, include the separator after the match.
     let end = end.unwrap_or((last.end + 1).min(text.len()));
     start..end
 }

@@ -1,9 +1,9 @@
-//! Texts against what Redis Stack makes of them.
+//! Highlights and summaries, checked against Redis Stack.
 
 use crate::tests::{Bench, words};
 use crate::*;
 
-/// What a reply has of a text that fits a query.
+/// Returns a matching text as rendered in the reply.
 fn shown(text: &str, arguments: &str) -> String {
     let mut bench = Bench::new("SCHEMA t TEXT n TEXT NOSTEM p TEXT PHONETIC dm:en");
     bench.set("d", &format!("t={text}")).unwrap();
@@ -32,7 +32,7 @@ fn words_of_the_query_are_marked() {
     }
 }
 
-/// The oracle's, but for the first word of a text, which it drops.
+/// Matches Redis Stack, except that Redis drops the text's first word.
 #[test]
 fn parts_have_as_many_words_as_are_wanted() {
     let text = format!("{}foo xx bar{}.", "xxx ".repeat(60), " xxx".repeat(60));

@@ -1,18 +1,18 @@
-//! Words with wrong letters.
+//! Fuzzy matching.
 
 use slotward_types::Mistakes;
 
 use super::pattern::Verdict;
 
-/// Whether this text differs from the word by at most so many letters: one more, one less or another one.
+/// Checks whether the Levenshtein distance between `text` and `word` is at most `distance`.
 ///
-/// As soon as the beginning has more mistakes, no text with this beginning fits.
+/// Once a prefix exceeds the distance, no term with that prefix can match.
 pub(super) fn judge(word: &str, distance: u8, text: &[u8]) -> Verdict {
     let Ok(text) = std::str::from_utf8(text) else { return Verdict::No };
     let distance = usize::from(distance);
     let mut mistakes = Mistakes::new(word);
     for (at, letter) in text.char_indices() {
-        // A client's dictionary keeps its words as they were written.
+        // Custom dictionaries preserve case.
         letter.to_lowercase().for_each(|letter| mistakes.add(letter));
         if mistakes.least() > distance {
             let bytes = at + letter.len_utf8() - 1;
@@ -22,8 +22,8 @@ pub(super) fn judge(word: &str, distance: u8, text: &[u8]) -> Verdict {
     if mistakes.now() <= distance { Verdict::Fits } else { Verdict::No }
 }
 
-/// The next byte that may do better than the last one of a letter which was a mistake too many. Only a letter of the word
-/// can, and beyond ASCII any byte may belong to one.
+/// The next byte that could match, given the last byte of the character that exceeded the distance.
+/// Only a character of the word can match, and any non-ASCII byte may belong to one.
 fn next_byte(word: &str, wrong: u8) -> u8 {
     let letters = word.bytes().flat_map(|byte| [byte, byte.to_ascii_uppercase()]);
     // UTF-8 has no byte 0xff.
@@ -48,7 +48,7 @@ mod tests {
             let verdict = judge(word, distance, text.as_bytes());
             assert_eq!(verdict == Verdict::Fits, fits, "{word} {text}");
         }
-        // Behind "w", only a letter of the word is no second mistake.
+        // After "w", only a letter of the word avoids a second edit.
         for (text, bytes, then) in
             [("wall", 1, b'e'), ("wAll", 1, b'E'), ("world", 1, 0x80), ("wäre", 2, 0xa5)]
         {

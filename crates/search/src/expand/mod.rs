@@ -1,4 +1,4 @@
-//! Patterns in queries, and the words or tags that fit them.
+//! Expands query patterns into matching terms or tags.
 
 mod fuzzy;
 mod pattern;

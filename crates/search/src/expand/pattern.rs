@@ -1,9 +1,9 @@
-//! What a query leaves open in a word.
+//! Prefix, suffix, infix, wildcard and fuzzy patterns.
 
 use super::fuzzy;
 use crate::bytes::contains;
 
-/// A word of which a part is known.
+/// A term pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pattern {
     /// `word*`
@@ -14,23 +14,23 @@ pub(crate) enum Pattern {
     Infix(Box<[u8]>),
     /// `w'wo?d*'`
     Wildcard(Box<[u8]>),
-    /// `%word%`: up to so many letters are wrong.
+    /// `%word%`, with the maximum edit distance.
     Fuzzy(Box<str>, u8),
 }
 
-/// What a text and those behind it have to do with a pattern.
+/// The result of matching a term during a sorted dictionary scan.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It fits.
+    /// The term matches.
     Fits,
-    /// It does not. The next one may.
+    /// No match; continue with the next term.
     No,
-    /// No other text fits before the one that has so many bytes of it, and then this one.
+    /// No match; skip to the term's first `bytes` bytes followed by `then`.
     NoneBefore { bytes: usize, then: u8 },
 }
 
 impl Pattern {
-    /// The same pattern with another text.
+    /// Maps the pattern's text, except for fuzzy patterns.
     pub(crate) fn change(&self, change: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
         match self {
             Pattern::Prefix(part) => Pattern::Prefix(change(part)),
@@ -41,7 +41,7 @@ impl Pattern {
         }
     }
 
-    /// What a text must begin with.
+    /// The prefix of every match.
     pub(super) fn prefix(&self) -> &[u8] {
         match self {
             Pattern::Prefix(part) => part,
@@ -53,7 +53,7 @@ impl Pattern {
         }
     }
 
-    /// The longest part that stands in every text that fits.
+    /// The longest literal that every match contains.
     pub(super) fn part(&self) -> &[u8] {
         match self {
             Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part) => part,
@@ -65,7 +65,7 @@ impl Pattern {
         }
     }
 
-    /// About how many steps of 1024 bytes it takes to judge a text.
+    /// Approximate cost of matching `text`, in units of 1024 byte comparisons.
     pub(super) fn cost(&self, text: &[u8]) -> u32 {
         let length = match self {
             Pattern::Wildcard(pattern) => pattern.len(),
@@ -75,7 +75,7 @@ impl Pattern {
         1 + u32::try_from(length * text.len() / 1024).unwrap_or(u32::MAX - 1)
     }
 
-    /// Whether this word fits.
+    /// Whether `word` matches.
     pub(crate) fn fits(&self, word: &[u8]) -> bool {
         self.judge(word) == Verdict::Fits
     }
@@ -92,9 +92,9 @@ impl Pattern {
     }
 }
 
-/// Whether a text fits a pattern with `?` for a letter and `*` for any, and `\` before either itself.
+/// Glob matching: `?` matches one character, `*` matches any number, and `\` escapes either.
 ///
-/// After a mistake only the last `*` takes one more byte, so the time is at most the product of both lengths.
+/// Backtracks only to the last `*`, so the time is bounded by the product of the two lengths.
 fn fits_wildcard(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
     let mut star = None;
@@ -107,7 +107,7 @@ fn fits_wildcard(pattern: &[u8], text: &[u8]) -> bool {
                 continue;
             }
             (Some(b'?'), Some(_)) => {
-                // A letter may have several bytes.
+                // Skip a whole UTF-8 character.
                 t += 1 + text[t + 1..].iter().take_while(|&&byte| byte & 0xc0 == 0x80).count();
                 p += 1;
                 true

@@ -1,4 +1,4 @@
-//! Looks for the texts of a dictionary that fit a pattern, a stretch at a time.
+//! Scans a dictionary for terms that match a pattern, in time slices.
 
 use std::sync::Arc;
 
@@ -6,21 +6,21 @@ use super::pattern::{Pattern, Verdict};
 use super::trigrams::Trigrams;
 use crate::store::Dictionary;
 
-/// A search in a dictionary. Between two stretches that may change.
+/// A resumable dictionary scan. The dictionary may change between time slices.
 #[derive(Debug, Clone)]
 pub(crate) struct Scan {
     pattern: Pattern,
-    /// The most texts that are wanted.
+    /// Maximum number of matches.
     limit: usize,
     found: Vec<Arc<[u8]>>,
     next: Next,
 }
 
-/// Where the next stretch begins.
+/// The resume position.
 #[derive(Debug, Clone)]
 enum Next {
     Text(Box<[u8]>),
-    /// Of the texts that have the trigrams.
+    /// A term ID among the trigram candidates.
     Number(u32),
     End,
 }
@@ -31,7 +31,7 @@ impl Scan {
         Scan { pattern, limit, found: Vec::new(), next }
     }
 
-    /// Looks at so many texts at most, and takes those that are wanted. Says whether it is done.
+    /// Collects matching terms until the budget runs out. Returns whether the scan is complete.
     pub(crate) fn run(
         &mut self,
         dictionary: &Dictionary,
@@ -39,7 +39,7 @@ impl Scan {
         is_wanted: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) -> bool {
-        // A known beginning is the better way: texts are in order.
+        // With a prefix, a range scan of the sorted terms beats trigrams.
         if let (Next::Text(_), [], Some(_)) = (&self.next, self.pattern.prefix(), trigrams)
             && self.found.is_empty()
             && Trigrams::can_find(self.pattern.part())
@@ -50,7 +50,7 @@ impl Scan {
             match std::mem::replace(&mut self.next, Next::End) {
                 Next::Text(text) => self.read(dictionary, &text, &is_wanted, budget),
                 Next::Number(number) => {
-                    let trigrams = trigrams.expect("they do not go while a query runs");
+                    let trigrams = trigrams.expect("the trigram index outlives the query");
                     self.read_candidates(dictionary, trigrams, number, budget);
                 }
                 Next::End => return true,
@@ -59,11 +59,11 @@ impl Scan {
         matches!(self.next, Next::End)
     }
 
-    /// What fits, in order.
+    /// Takes the matches, sorted.
     pub(crate) fn take_found(&mut self) -> Vec<Arc<[u8]>> {
         let mut found = std::mem::take(&mut self.found);
         found.sort_unstable();
-        // A text that came back under a new number was seen twice.
+        // A term that was reinserted under a new ID may appear twice.
         found.dedup();
         found
     }

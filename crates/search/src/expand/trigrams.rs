@@ -1,20 +1,20 @@
-//! Finds texts by three bytes in a row.
+//! Trigram index for suffix and infix search.
 
 use hashbrown::HashTable;
 use roaring::RoaringBitmap;
 
 use crate::store::bitmap_bytes;
 
-/// The texts of a dictionary by each three bytes in a row that they have.
+/// Maps each trigram to the dictionary terms that contain it.
 ///
-/// `WITHSUFFIXTRIE` asks for it. It has the size of the texts, not of all their endings.
+/// Implements `WITHSUFFIXTRIE`. Its size is proportional to the terms, not to all their suffixes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trigrams {
     sets: HashTable<([u8; 3], RoaringBitmap)>,
 }
 
 impl Trigrams {
-    /// Whether a text with this part can be found.
+    /// Whether the substring is long enough to look up.
     pub(super) fn can_find(part: &[u8]) -> bool {
         part.len() >= 3
     }
@@ -37,7 +37,7 @@ impl Trigrams {
         }
     }
 
-    /// The texts that have all of the part's trigrams. Most of them have the part.
+    /// Candidate terms that contain all trigrams of `part`. May include false positives.
     pub(super) fn with_part(&self, part: &[u8]) -> RoaringBitmap {
         let mut sets = Vec::new();
         for key in trigrams(part) {
@@ -51,7 +51,7 @@ impl Trigrams {
         others.iter().fold((*first).clone(), |found, set| found & *set)
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let sets = self.sets.iter().map(|(_, set)| bitmap_bytes(set) - size_of::<RoaringBitmap>());
         self.sets.allocation_size() + sets.sum::<usize>()
@@ -62,7 +62,7 @@ fn trigrams(text: &[u8]) -> impl Iterator<Item = [u8; 3]> + '_ {
     text.windows(3).map(|window| [window[0], window[1], window[2]])
 }
 
-/// There are few enough trigrams that nobody can make them collide badly.
+/// The key space is too small for hash flooding to matter.
 fn hash([a, b, c]: [u8; 3]) -> u64 {
     u64::from(u32::from_le_bytes([a, b, c, 0])).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }

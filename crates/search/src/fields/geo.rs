@@ -5,10 +5,11 @@ use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, distance, gather, sp
 use super::{NumericField, Range};
 use crate::error::SearchError;
 
-/// Ranges of cells with which a search begins. More fit a circle better and cost more to look up.
+/// Maximum number of cell ranges in a cover. More approximate the circle better but cost more
+/// lookups.
 const RANGES: usize = 24;
 
-/// A unit of distances.
+/// A distance unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum GeoUnit {
@@ -26,14 +27,14 @@ impl GeoUnit {
         (GeoUnit::Miles, "mi", 1609.34),
     ];
 
-    /// The unit that queries call so.
+    /// Looks up a unit by name.
     pub fn named(name: &[u8]) -> Option<GeoUnit> {
         let found =
             GeoUnit::ALL.iter().find(|(_, known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(unit, ..)| *unit)
     }
 
-    /// Its name.
+    /// The unit's name.
     pub fn name(self) -> &'static str {
         self.row().1
     }
@@ -47,7 +48,7 @@ impl GeoUnit {
     }
 }
 
-/// Places within a distance of one.
+/// A radius filter.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Circle {
     pub(crate) longitude: f64,
@@ -56,7 +57,7 @@ pub(crate) struct Circle {
     pub(crate) unit: GeoUnit,
 }
 
-/// A circle with ranges of cells in which all its places are.
+/// A circle and the cell ranges that cover it.
 #[derive(Debug, Clone)]
 pub(crate) struct Area {
     circle: Circle,
@@ -69,32 +70,32 @@ impl From<Circle> for Area {
     }
 }
 
-/// The places of documents, as cells of the earth's surface that are about half a metre wide.
+/// Document coordinates, stored as geohash cells about half a metre wide.
 #[derive(Debug, Default)]
 pub(crate) struct GeoField {
     cells: NumericField,
 }
 
 impl GeoField {
-    /// Gives a document these places, longitude first, instead of what it had.
+    /// Replaces a document's points, given as (longitude, latitude).
     pub(crate) fn set(&mut self, doc: u32, places: &[(f64, f64)]) {
         let cells: Vec<f64> = places.iter().map(|&place| cell_of(place) as f64).collect();
         self.cells.set(doc, &cells);
     }
 
-    /// Whether a document has a place in this circle.
+    /// Whether the document has a point in the circle.
     pub(crate) fn fits(&self, doc: u32, area: &Area) -> bool {
         let Area { circle, cover } = area;
         let radius = circle.radius * circle.unit.metres();
         let centre = (circle.longitude, circle.latitude);
         self.cells.all(doc).any(|cell| {
-            // Most places are far away, and a distance takes time.
+            // Check the cover first: most points are far away, and distances are expensive.
             cover.iter().any(|range| range.contains(cell))
                 && distance(centre, place_of(cell as u64)) <= radius
         })
     }
 
-    /// About how many documents are in this circle, rather too many.
+    /// An overestimate of the number of documents in the circle.
     pub(crate) fn count(&self, area: &Area) -> usize {
         area.cover.iter().map(|range| self.cells.count(range)).sum()
     }
@@ -109,18 +110,18 @@ impl GeoField {
         &self.cells
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.cells.heap_bytes()
     }
 }
 
-/// Whether a place can be on the map.
+/// Whether the coordinates are in the indexable range.
 pub(crate) fn is_place((longitude, latitude): (f64, f64)) -> bool {
     (-180.0..=180.0).contains(&longitude) && (-LATITUDE_MAX..=LATITUDE_MAX).contains(&latitude)
 }
 
-/// A part of the map: cells from one on, so many steps of halving both sides deep.
+/// A quadtree node: its first cell and depth.
 #[derive(Debug, Clone, Copy)]
 struct Square {
     first: u64,
@@ -128,7 +129,7 @@ struct Square {
 }
 
 impl Square {
-    /// Longitudes and latitudes, each from and to.
+    /// The longitude range and the latitude range.
     fn bounds(self) -> [(f64, f64); 2] {
         let size = 1u64 << (BITS - self.depth);
         let scale = |at: u64, max: f64| (at as f64 / f64::from(1u32 << BITS) * 2.0 - 1.0) * max;
@@ -148,7 +149,7 @@ impl Square {
 }
 
 impl Circle {
-    /// Its middle may be nearer to a pole than any place, and its radius endless.
+    /// The centre may be beyond the indexable latitudes, and the radius may be infinite.
     pub(crate) fn new(
         (longitude, latitude): (f64, f64),
         radius: f64,
@@ -163,12 +164,12 @@ impl Circle {
         Ok(Circle { longitude, latitude, radius, unit })
     }
 
-    /// Ranges of cells in which all places of the circle are.
+    /// The cell ranges that cover the circle.
     fn cover(&self) -> Vec<Range> {
         let angle = (self.radius * self.unit.metres() / EARTH_RADIUS).min(std::f64::consts::PI);
         let (south, north) =
             (self.latitude - angle.to_degrees(), self.latitude + angle.to_degrees());
-        // Around a pole every longitude is near.
+        // A circle that contains a pole spans all longitudes.
         let half_width = if south <= -90.0 || north >= 90.0 {
             180.0
         } else {
@@ -176,7 +177,7 @@ impl Circle {
         };
         let touches = |square: &Square| {
             let [(west, east), (bottom, top)] = square.bounds();
-            // The map's edges, 180° and −180°, are the same line.
+            // Wrap around at the antimeridian.
             let near = |shift: f64| {
                 let middle = self.longitude + shift;
                 west <= middle + half_width && east >= middle - half_width
@@ -195,7 +196,7 @@ impl Circle {
     }
 }
 
-/// The cell of a place: the bits of both coordinates in turn.
+/// A point's geohash: the interleaved bits of both coordinates.
 fn cell_of((longitude, latitude): (f64, f64)) -> u64 {
     let step = |at: f64, max: f64| {
         let steps = f64::from(1u32 << BITS);
@@ -204,7 +205,7 @@ fn cell_of((longitude, latitude): (f64, f64)) -> u64 {
     spread(step(longitude, 180.0)) | spread(step(latitude, LATITUDE_MAX)) << 1
 }
 
-/// The middle of a cell.
+/// The centre of a cell.
 pub(crate) fn place_of(cell: u64) -> (f64, f64) {
     let [(west, east), (south, north)] = Square { first: cell, depth: BITS }.bounds();
     ((west + east) / 2.0, (south + north) / 2.0)
@@ -258,7 +259,7 @@ mod tests {
             prop_assert_eq!(field.count(&area), near.len());
             for (doc, place) in places.iter().enumerate() {
                 let apart = distance((longitude, latitude), *place);
-                // A place is where the middle of its cell is.
+                // Points are quantized to the cell centre.
                 if (apart - radius).abs() > 1.0 {
                     prop_assert_eq!(field.fits(doc as u32, &area), apart < radius);
                 }

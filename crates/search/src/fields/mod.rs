@@ -1,4 +1,4 @@
-//! What an index keeps of its fields, but for words: columns by document, and ways to find documents.
+//! Storage for fields other than full text: per-document columns and their secondary indexes.
 
 mod geo;
 mod numeric;

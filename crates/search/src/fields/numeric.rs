@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use crate::store::{Pieces, Sorted};
 
-/// Numbers from one to another.
+/// A numeric range.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Range {
     pub(crate) min: f64,
     pub(crate) max: f64,
-    /// Whether `min` itself belongs to it.
+    /// Whether `min` is inclusive.
     pub(crate) with_min: bool,
-    /// Whether `max` itself belongs to it.
+    /// Whether `max` is inclusive.
     pub(crate) with_max: bool,
 }
 
 impl Range {
-    /// From one number to another, with both.
+    /// An inclusive range.
     pub(crate) fn closed(min: f64, max: f64) -> Range {
         Range { min, max, with_min: true, with_max: true }
     }
@@ -34,12 +34,12 @@ impl Range {
     }
 }
 
-/// The numbers of documents, and the documents in order of their numbers.
+/// A column of numeric values, with an index sorted by value.
 #[derive(Debug, Default)]
 pub(crate) struct NumericField {
-    /// By document. NaN is none.
+    /// Indexed by document. NaN means no value.
     column: Pieces<f64>,
-    /// All numbers of documents with several. The column has the first.
+    /// All values of multi-value documents. The column holds the first.
     lists: BTreeMap<u32, Box<[f64]>>,
     points: Sorted<Point>,
 }
@@ -51,29 +51,29 @@ struct Point {
     doc: u32,
 }
 
-// There is one for each number: padding would make it a third larger.
+// One per value: padding would make it a third larger.
 const _: () = assert!(size_of::<Point>() == 12);
 
 impl NumericField {
-    /// A document's number, the first if it has several.
+    /// A document's first value.
     #[inline]
     pub(crate) fn get(&self, doc: u32) -> Option<f64> {
         self.column.get(doc).copied().filter(|value| !value.is_nan())
     }
 
-    /// One more than the highest number of a document that had a value.
+    /// Exclusive upper bound on the IDs of documents that have had a value.
     pub(crate) fn end(&self) -> u32 {
         self.column.len() as u32
     }
 
-    /// All numbers of a document.
+    /// All values of a document.
     pub(crate) fn all(&self, doc: u32) -> impl Iterator<Item = f64> + '_ {
         let list = if self.lists.is_empty() { None } else { self.lists.get(&doc) };
         let one = if list.is_some() { None } else { self.get(doc) };
         list.into_iter().flatten().copied().chain(one)
     }
 
-    /// Whether a document has a number in this range.
+    /// Whether the document has a value in the range.
     pub(crate) fn fits(&self, doc: u32, range: &Range) -> bool {
         match self.column.get(doc) {
             Some(&value) if range.contains(value) => true,
@@ -81,11 +81,11 @@ impl NumericField {
         }
     }
 
-    /// Sets a bit for each document with a number in this range. The first bit is that of `base`, a multiple of 64.
+    /// Sets a bit for each document with a value in the range. Bit 0 is `base`, a multiple of 64.
     pub(crate) fn mark(&self, range: &Range, base: u32, marks: &mut [u64]) {
         let min = if range.with_min { range.min } else { range.min.next_up() };
         let max = if range.with_max { range.max } else { range.max.next_down() };
-        // Nothing lies beyond infinity.
+        // The range is empty, for example because it starts after infinity.
         if !range.contains(min) || !range.contains(max) {
             return;
         }
@@ -99,7 +99,7 @@ impl NumericField {
         }
     }
 
-    /// Gives a document these numbers instead of what it had. None of them is NaN.
+    /// Replaces a document's values, which must not be NaN.
     pub(crate) fn set(&mut self, doc: u32, values: &[f64]) {
         if self.all(doc).eq(values.iter().copied()) {
             return;
@@ -112,7 +112,7 @@ impl NumericField {
         self.lists.remove(&doc);
         *self.column.entry(doc, || f64::NAN) = values.first().copied().unwrap_or(f64::NAN);
         for &value in values {
-            assert!(!value.is_nan(), "NaN has no place among numbers");
+            assert!(!value.is_nan(), "cannot index NaN");
             let place = self.points.find(|point| is_before(*point, value, doc));
             self.points.insert(place, Point { value, doc });
         }
@@ -121,33 +121,33 @@ impl NumericField {
         }
     }
 
-    /// How many numbers are in a range.
+    /// Number of values in the range.
     pub(crate) fn count(&self, range: &Range) -> usize {
         let end = self.points.find(|point| range.is_behind(point.value));
         let start = self.points.find(|point| !range.is_before(point.value));
         self.points.rank(end).saturating_sub(self.points.rank(start))
     }
 
-    /// The documents with a number in this range, in order of the numbers.
+    /// The documents with a value in the range, ordered by value.
     pub(crate) fn docs(&self, range: Range) -> impl Iterator<Item = u32> + '_ {
         let start = self.points.find(|point| !range.is_before(point.value));
         let inside = self.points.from(start).take_while(move |point| range.is_behind(point.value));
         inside.map(|point| point.doc)
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        // A node of the map has eleven places, of which two thirds are in use.
+        // A B-tree node has 11 entries and is about two thirds full.
         let lists = self.lists.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
         self.column.heap_bytes() + self.points.heap_bytes() + lists
     }
 }
 
-/// A bit for each of the first 64 values: whether it lies between these two, or is one of them.
+/// Bitmask of which of the first 64 values are in `min..=max`.
 fn bits_between(values: &[f64], min: f64, max: f64) -> u64 {
     let bit = |(at, value): (usize, &f64)| u64::from((min <= *value) & (*value <= max)) << at;
     match values.first_chunk::<64>() {
-        // Of a known length, so that several are compared at once.
+        // A fixed length enables auto-vectorization.
         Some(values) => values.iter().enumerate().map(bit).sum(),
         None => values.iter().enumerate().map(bit).sum(),
     }

@@ -1,16 +1,16 @@
-//! A text for each document, each different one kept once.
+//! A dictionary-encoded string column.
 
 use std::sync::Arc;
 
 use crate::store::{Interner, Pieces};
 
-/// The texts of a field by document.
+/// A field's string value for each document.
 #[derive(Debug)]
 pub(crate) struct StringColumn {
     values: Interner,
-    /// How many documents have each.
+    /// Reference count of each value.
     counts: Pieces<u32>,
-    /// By document: one more than the value's number, 0 for none.
+    /// Per document: the value's ID plus one, or 0 for none.
     by_doc: Pieces<u32>,
 }
 
@@ -23,7 +23,7 @@ impl StringColumn {
         }
     }
 
-    /// The number of a document's value.
+    /// The ID of a document's value.
     fn number(&self, doc: u32) -> Option<u32> {
         self.by_doc.get(doc)?.checked_sub(1)
     }
@@ -47,14 +47,14 @@ impl StringColumn {
         }
     }
 
-    /// The number of a value that one document more has.
+    /// Interns a value, increments its reference count and returns its ID.
     fn share(&mut self, value: &[u8]) -> u32 {
         let number = self.values.find(value).unwrap_or_else(|| self.values.add(value.into()));
         *self.counts.entry(number, || 0) += 1;
         number
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.values.heap_bytes() + self.counts.heap_bytes() + self.by_doc.heap_bytes()
     }

@@ -7,30 +7,30 @@ use crate::definition::TagOptions;
 use crate::expand::Trigrams;
 use crate::store::{Dictionary, DocSet, Pieces};
 
-/// What stands between the values of a JSON list in the column. No text in JSON has this byte.
+/// Separates JSON array elements in the column. This byte never occurs in UTF-8.
 const LIST_SEPARATOR: u8 = 0xff;
 
-/// Bytes of a tag that count, in queries too. A pattern takes time for each.
+/// Tags are truncated to this length, in queries too. This bounds the cost of pattern matching.
 pub(crate) const TAG_BYTES_MAX: usize = 4096;
 
-/// The tags of documents, and the documents of each tag.
+/// A tag column and its inverted index.
 ///
-/// What a document has is mostly one tag in lower case. So tags and whole values share a dictionary.
+/// A field value is usually a single lowercase tag, so tags and raw values share one dictionary.
 #[derive(Debug)]
 pub(crate) struct TagField {
     cutter: Cutter,
     texts: Dictionary,
-    /// By text: the documents that have it as a tag.
+    /// Per dictionary entry: the documents with that tag.
     tagged: Pieces<DocSet>,
-    /// By text: how many documents have it as their value.
+    /// Per dictionary entry: the number of documents with that raw value.
     values: Pieces<u32>,
-    /// By document: one more than the number of its value as it was written, 0 for none.
+    /// Per document: the raw value's ID plus one, or 0 for none.
     by_doc: Pieces<u32>,
     doc_sets_bytes: usize,
     trigrams: Option<Trigrams>,
 }
 
-/// How tags are made of what documents have.
+/// Splits field values into normalized tags.
 #[derive(Debug, Clone, Copy)]
 struct Cutter {
     separator: Option<u8>,
@@ -55,12 +55,12 @@ impl TagField {
         }
     }
 
-    /// A document's value, as it was written.
+    /// A document's raw value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
         Some(self.texts.shared(self.by_doc.get(doc)?.checked_sub(1)?))
     }
 
-    /// Gives a document this text, or these, instead of what it had.
+    /// Replaces a document's values.
     pub(crate) fn set(&mut self, doc: u32, values: &[Cow<'_, [u8]>]) {
         let joined;
         let value = match values {
@@ -100,22 +100,23 @@ impl TagField {
         self.remove_unused(old_number - 1);
     }
 
-    /// The documents with a tag, which is written as [`normalize`](TagField::normalize) does.
+    /// The documents with a tag, which must be [normalized](TagField::normalize).
     pub(crate) fn docs(&self, tag: &[u8]) -> &DocSet {
         self.texts.find(tag).map_or(&DocSet::Empty, |number| &self.tagged[number])
     }
 
-    /// All tags in order, with some texts between them that [`is_tag`](TagField::is_tag) tells apart.
+    /// The sorted dictionary. It also holds raw values, which [`is_tag`](TagField::is_tag) filters
+    /// out.
     pub(crate) fn tags(&self) -> (&Dictionary, Option<&Trigrams>) {
         (&self.texts, self.trigrams.as_ref())
     }
 
-    /// Whether a text of the dictionary is a tag.
+    /// Whether a dictionary entry is a tag.
     pub(crate) fn is_tag(&self, number: u32) -> bool {
         !self.tagged[number].is_empty()
     }
 
-    /// A tag as it is compared.
+    /// Normalizes a tag for comparison.
     pub(crate) fn normalize<'t>(&self, tag: &'t [u8]) -> Cow<'t, [u8]> {
         self.cutter.normalize(tag)
     }
@@ -160,7 +161,7 @@ impl TagField {
         self.doc_sets_bytes += docs.heap_bytes();
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let trigrams = self.trigrams.as_ref().map_or(0, Trigrams::heap_bytes);
         let columns =
@@ -169,13 +170,13 @@ impl TagField {
     }
 }
 
-/// What a JSON document's list in the column holds.
+/// Splits a stored JSON array into its elements.
 pub(crate) fn values_of(column: &[u8]) -> impl Iterator<Item = &[u8]> {
     column.split(|&byte| byte == LIST_SEPARATOR)
 }
 
 impl Cutter {
-    /// The tags of what stands in the column.
+    /// Calls `each` for every tag in a stored value.
     fn each_tag(&self, column: &[u8], mut each: impl FnMut(&[u8])) {
         let is_end =
             |byte: &u8| Some(*byte) == self.separator || (self.lists && *byte == LIST_SEPARATOR);
@@ -220,7 +221,7 @@ mod tests {
         field.set(doc, &values);
     }
 
-    /// The oracle's `FT.TAGVALS` after the same values.
+    /// Expected values are from Redis Stack's `FT.TAGVALS`.
     #[test]
     fn values_are_cut_as_in_redis() {
         let mut hash = field(Some(b','), false);

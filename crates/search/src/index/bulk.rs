@@ -1,30 +1,30 @@
-//! Takes in many new documents at once, with the caller's threads.
+//! Parallel bulk indexing on the caller's threads.
 //!
-//! First the threads read documents side by side. Then one gives numbers to documents and new words. At last the
-//! threads write side by side: each field is a job, and so is each range of terms.
+//! Documents are first analysed in parallel. One thread then assigns IDs to documents and new
+//! terms. Finally the index is written in parallel, with one job per field and one per term range.
 
 use super::{Checked, Index};
 use crate::document::{DocNumber, Document, Locator};
 use crate::text::Analysis;
 
-/// Jobs for each thread, so that all end at about the same time.
+/// Jobs per thread, for load balancing.
 const JOBS_PER_THREAD: usize = 2;
 
-/// Work for any thread.
+/// A unit of work that can run on any thread.
 pub type Job<'j> = Box<dyn FnOnce() + Send + 'j>;
 
-/// Does jobs side by side.
+/// Runs jobs in parallel.
 pub trait Threads {
-    /// How many at a time.
+    /// The degree of parallelism.
     fn count(&self) -> usize;
 
-    /// Returns when all are done.
+    /// Runs the jobs and blocks until all have finished.
     fn run(&self, jobs: Vec<Job<'_>>);
 }
 
 impl Index {
-    /// Takes in documents that it does not have, as [`put`](Index::put) would one after the other. Gives their
-    /// numbers. One that does not fit gets none, and is not counted as a failure yet.
+    /// Indexes new documents, like repeated calls to [`put`](Index::put), and returns their IDs. An
+    /// invalid document gets `None` and is not yet counted as a failure.
     pub fn put_new<D: Document + Sync>(
         &mut self,
         documents: &[(Locator, &D)],
@@ -69,7 +69,7 @@ impl Index {
             Box::new(write) as Job<'_>
         });
         self.text.insert_all(&texts, options, parts, |terms| {
-            // A field can take longest, so these begin first.
+            // Field jobs can take longest, so they start first.
             let mut jobs: Vec<Job<'_>> = fields.collect();
             jobs.extend(terms.into_iter().map(|job| job as Job<'_>));
             threads.run(jobs);

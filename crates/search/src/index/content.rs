@@ -1,4 +1,4 @@
-//! Checks what a document has in a field, before anything of it is indexed.
+//! Validates a document's field values before any of them is indexed.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::error::{SearchError, text as show};
 use crate::fields::is_place;
 use crate::shape::{Shape, Surface};
 
-/// What a document has in a field, in the form in which it is indexed.
+/// A field value, parsed for indexing.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Content<'d> {
     Missing,
@@ -52,12 +52,12 @@ pub(super) fn read<'d>(field: &Field, raw: &'d Raw<'_>) -> Result<Content<'d>, S
     })
 }
 
-/// A string, or what a hash has.
+/// Returns a JSON string or hash field value.
 pub(super) fn text<'i>(item: &'i Item<'_>) -> Option<&'i [u8]> {
     if let Item::Text(text) = item { Some(text) } else { None }
 }
 
-/// A number, or a text that is one.
+/// Returns a number, parsing a string if necessary.
 pub(super) fn number(item: &Item<'_>) -> Option<f64> {
     match item {
         Item::Number(number) => Some(*number),
@@ -113,7 +113,7 @@ fn shape(surface: Surface, raw: &Raw<'_>) -> Result<Shape, SearchError> {
         .map_err(|why| SearchError::new(format!("Error indexing geoshape: {why}")))
 }
 
-/// One vector, or the numbers of several in a row.
+/// Reads one vector, or several concatenated.
 fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, SearchError> {
     match raw {
         Raw::One(Item::Text(blob)) if blob.len() == options.bytes() => {
@@ -151,7 +151,7 @@ fn wrong_length(options: &VectorOptions, len: usize) -> SearchError {
     SearchError::new(format!("Invalid vector length. Expected {}, got {len}", options.dimensions))
 }
 
-/// The field cannot take this kind of value.
+/// The error for a value of the wrong type.
 fn unfit(item: &Item<'_>) -> SearchError {
     SearchError::new(match item {
         Item::Text(_) => {
@@ -159,7 +159,7 @@ fn unfit(item: &Item<'_>) -> SearchError {
         }
         Item::Number(_) => "Invalid JSON type: Numeric type can represent only NUMERIC field",
         Item::Bool(_) => "Invalid JSON type: Boolean type can be represent only TAG field",
-        Item::Numbers(_) => "Invalid JSON type: Only a VECTOR field takes arrays in an array",
+        Item::Numbers(_) => "Invalid JSON type: Only a VECTOR field accepts nested arrays",
         Item::Other => "Invalid JSON type: Object type is not supported",
     })
 }

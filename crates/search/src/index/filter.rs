@@ -1,4 +1,4 @@
-//! `FILTER` of `FT.CREATE`: an expression that documents fulfil to be in the index.
+//! `FILTER` of `FT.CREATE`: an expression that documents must satisfy to be indexed.
 
 use crate::aggregate::Expression;
 use crate::definition::Definition;
@@ -7,30 +7,30 @@ use crate::error::{SearchError, text as show};
 use crate::run::TERMS;
 use crate::value::Value;
 
-/// What the expression calls the document's key.
+/// The property name of the document's key.
 const KEY: &[u8] = b"__key";
 
 /// An expression over the content of a document.
 #[derive(Debug)]
 pub(crate) struct Filter {
     expression: Expression,
-    /// Where documents have the values, by place.
+    /// The hash field or JSON path for each column.
     sources: Vec<Box<[u8]>>,
 }
 
 impl Filter {
-    /// Reads an expression. It may name fields of the index, and of hashes all others, too.
+    /// Parses an expression. It may reference schema fields and any other hash field.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the expression is invalid.
     pub(crate) fn parse(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
         Filter::read(text, definition, true)
     }
 
-    /// Reads an expression that names only fields of the index.
+    /// Parses an expression that may reference only schema fields.
     ///
     /// # Errors
-    /// When it is none, or names another field.
+    /// If the expression is invalid or references another field.
     pub(crate) fn over_fields(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
         Filter::read(text, definition, false)
     }
@@ -54,15 +54,15 @@ impl Filter {
         Ok(Filter { expression, sources })
     }
 
-    /// Whether the document belongs into the index. One that lacks a value does not.
+    /// Whether the document should be indexed. False if a required value is missing.
     pub(super) fn accepts(&self, document: &impl Document) -> bool {
         self.holds(document).unwrap_or(false)
     }
 
-    /// Whether it is true of the document. It is not if that lacks a value.
+    /// Evaluates the filter. False if a required value is missing.
     ///
     /// # Errors
-    /// When a value does not fit the expression.
+    /// If a value is invalid for the expression.
     pub(crate) fn holds(&self, document: &impl Document) -> Result<bool, SearchError> {
         let value = |source: &[u8]| match source {
             KEY => Value::text(document.key()),

@@ -1,16 +1,16 @@
-//! New vectors are linked into their graphs by several threads: each finds a place while all of them read the index.
+//! Parallel HNSW insertion: threads search for neighbours under shared access to the index.
 
 use super::{Columns, Index};
 use crate::vector::Placed;
 
-/// A vector that waits to be linked.
+/// A vector not yet linked into its graph.
 #[derive(Debug, Clone, Copy)]
 pub struct NewVector {
     field: usize,
     row: u32,
 }
 
-/// Where it belongs.
+/// The neighbours selected for a new vector.
 #[derive(Debug)]
 pub struct VectorPlace {
     field: usize,
@@ -18,7 +18,7 @@ pub struct VectorPlace {
 }
 
 impl Index {
-    /// The vectors that wait to be linked. [`Index::work`] would link them one by one.
+    /// The unlinked vectors. [`Index::work`] would link them sequentially.
     pub fn new_vectors(&self) -> impl Iterator<Item = NewVector> {
         self.fields.iter().enumerate().flat_map(|(field, kept)| {
             let rows = match &kept.columns {
@@ -29,13 +29,14 @@ impl Index {
         })
     }
 
-    /// Finds where one of them belongs, if it still waits. That is most of the work.
+    /// Selects a vector's neighbours if it is still unlinked. This is the expensive part.
     pub fn place_vector(&self, NewVector { field, row }: NewVector) -> Option<VectorPlace> {
         let Columns::Vector(vectors) = &self.fields.get(field)?.columns else { return None };
         Some(VectorPlace { field, placed: vectors.place(row)? })
     }
 
-    /// Links it at a place that this index has found. If that has changed meanwhile, the vector goes on waiting.
+    /// Links a vector using a placement computed by this index. If the placement is stale, the
+    /// vector stays unlinked.
     pub fn link_vector(&mut self, place: &VectorPlace) {
         if let Columns::Vector(vectors) = &mut self.fields[place.field].columns {
             vectors.link_at(&place.placed);

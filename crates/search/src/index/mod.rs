@@ -1,4 +1,4 @@
-//! An index: documents go in, and queries find them.
+//! The search index and its write path.
 
 mod bulk;
 mod content;
@@ -27,36 +27,36 @@ pub use linking::{NewVector, VectorPlace};
 pub use sizes::Sizes;
 pub(crate) use synonyms::LateSynonyms;
 
-/// Documents that are gone and still in postings before a sweep begins, beside an eighth of the others.
+/// A sweep starts when the tombstones reach this count plus an eighth of the live documents.
 const GONE_MIN: u64 = 1024;
 
 /// An index over documents.
 ///
-/// The caller keeps the number of each document and gives it back when the document changes or goes.
+/// The caller stores each document's ID and passes it back on update or removal.
 #[derive(Debug)]
 pub struct Index {
     pub(crate) definition: Definition,
     pub(crate) documents: Documents,
     pub(crate) text: TextIndex,
-    /// In the order of the definition.
+    /// In schema order.
     pub(crate) fields: Vec<FieldIndex>,
-    /// Of documents, since one has had some.
+    /// Document payloads, allocated on first use.
     pub(crate) payloads: Option<StringColumn>,
     pub(crate) late_synonyms: LateSynonyms,
-    /// What documents fulfil to be here.
+    /// The condition for a document to be indexed.
     filter: Option<Filter>,
     seed: u64,
     failures: Failures,
     sweep: Option<(RoaringBitmap, SweepPlace)>,
 }
 
-/// What is known of a field.
+/// The index data of one field.
 #[derive(Debug)]
 pub(crate) struct FieldIndex {
     pub(crate) columns: Columns,
-    /// The documents without it, if they can be asked for.
+    /// The documents that lack the field, with `INDEXMISSING`.
     pub(crate) missing: Option<RoaringBitmap>,
-    /// Whether a JSON document has had an array there, or several values.
+    /// Whether any JSON document has had an array or multiple values in this field.
     pub(crate) has_lists: bool,
     failures: Failures,
 }
@@ -64,7 +64,7 @@ pub(crate) struct FieldIndex {
 /// A field's values by document.
 #[derive(Debug)]
 pub(crate) enum Columns {
-    /// Words are elsewhere. Whole texts are only kept to sort by them.
+    /// Terms are in the inverted index. Full strings are stored only for sorting.
     Text(Option<StringColumn>),
     Tag(TagField),
     Numeric(NumericField),
@@ -73,21 +73,21 @@ pub(crate) enum Columns {
     Vector(VectorField),
 }
 
-/// A document whose fields fit.
+/// A validated document.
 struct Checked<'d> {
-    /// In the order of the definition.
+    /// In schema order.
     contents: Vec<Content<'d>>,
     score: f32,
     language: Language,
     fingerprint: u64,
 }
 
-/// Documents that were not indexed.
+/// Indexing failure statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Failures {
-    /// How many there were.
+    /// Number of failures.
     pub count: u64,
-    /// The last one: its key, and why.
+    /// The key and error of the latest failure.
     pub last: Option<(Box<[u8]>, SearchError)>,
 }
 
@@ -99,7 +99,7 @@ impl Failures {
 }
 
 impl Index {
-    /// An index without documents. The seed keeps clients from slowing it down with chosen texts.
+    /// Creates an empty index. The seed protects against hash flooding.
     pub fn new(definition: Definition, seed: u64) -> Index {
         let has_suffixes = |field: &Field| {
             matches!(&field.kind, FieldKind::Text(TextOptions { suffixes: true, .. }))
@@ -121,28 +121,29 @@ impl Index {
         index
     }
 
-    /// What it is about.
+    /// The index definition.
     pub fn definition(&self) -> &Definition {
         &self.definition
     }
 
-    /// Adds fields as `FT.ALTER` names them. Documents have them when they are put in again.
+    /// Adds the fields of an `FT.ALTER`. Existing documents get them when reindexed.
     ///
     /// # Errors
-    /// When they are not written as `FT.CREATE` wants them.
+    /// If the field definitions are invalid.
     pub fn extend(&mut self, arguments: &[&[u8]]) -> Result<(), SearchError> {
         self.definition.extend(arguments)?;
         self.add_columns();
         Ok(())
     }
 
-    /// Whether the definition wants this document.
+    /// Whether the document passes the index's `FILTER`.
     pub fn wants(&self, document: &impl Document) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.accepts(document))
     }
 
     fn add_columns(&mut self) {
-        // Definitions are checked when they are read. The expression may name the new fields.
+        // The filter was validated with the definition. Reparse it, since it may reference the new
+        // fields.
         let filter = self.definition.filter.as_deref();
         self.filter = filter.and_then(|text| Filter::parse(text, &self.definition).ok());
         let lists = self.definition.key_type == KeyType::Json;
@@ -169,25 +170,26 @@ impl Index {
         }
     }
 
-    /// How many documents it has.
+    /// Number of documents.
     pub fn len(&self) -> usize {
         self.documents.len()
     }
 
-    /// Whether it has none.
+    /// Whether the index has no documents.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where a document is that the index has.
+    /// The locator of an indexed document.
     pub fn locator(&self, number: DocNumber) -> Option<Locator> {
         self.documents.find(number)
     }
 
-    /// Takes a document in, or takes its changes over if it has a number. It has the returned one from now on.
+    /// Inserts a document, or updates it if `known` is its ID. Returns its ID, which may have
+    /// changed.
     ///
     /// # Errors
-    /// When a field's content does not fit. The index then has nothing of the document.
+    /// If a field value is invalid. The document is then absent from the index.
     pub fn put(
         &mut self,
         known: Option<DocNumber>,
@@ -226,12 +228,12 @@ impl Index {
         Ok(DocNumber(doc))
     }
 
-    /// What a document has in each field.
+    /// Reads the raw value of each field.
     fn raw<'d>(&self, document: &'d impl Document) -> Vec<Raw<'d>> {
         self.definition.fields.iter().map(|field| document.read(&field.source)).collect()
     }
 
-    /// The error has the number of the field that does not fit.
+    /// Validates all fields. The error includes the invalid field's index.
     fn check<'d>(
         &self,
         raw: &'d [Raw<'_>],
@@ -246,7 +248,7 @@ impl Index {
         Ok(Checked { contents, score: self.score(document), language, fingerprint })
     }
 
-    /// Gives numbers to a document and to its new words.
+    /// Assigns IDs to a document and its new terms.
     fn add_document(
         &mut self,
         locator: Locator,
@@ -269,7 +271,7 @@ impl Index {
         }
     }
 
-    /// Finds the words of a document.
+    /// Tokenizes a document's text fields.
     fn analyse(&self, checked: &Checked<'_>) -> Analysis {
         let mut analysis = Analysis::new(checked.language);
         for (field, content) in self.definition.fields.iter().zip(&checked.contents) {
@@ -294,7 +296,7 @@ impl Index {
         analysis
     }
 
-    /// A document with a new number keeps its place in the graphs: to find a new one is expensive.
+    /// Transfers the graph nodes to the document's new ID, since relinking is expensive.
     fn keep_vectors(&mut self, old: u32, new: u32) {
         for field in &mut self.fields {
             if let Columns::Vector(vectors) = &mut field.columns {
@@ -303,10 +305,10 @@ impl Index {
         }
     }
 
-    /// Takes a document out.
+    /// Removes a document.
     ///
     /// # Panics
-    /// If the index has no document with this number.
+    /// If there is no document with this ID.
     pub fn remove(&mut self, DocNumber(doc): DocNumber) {
         if self.documents.remove(doc) {
             self.clear_fields(doc);
@@ -323,9 +325,11 @@ impl Index {
         }
     }
 
-    /// Does some of what can wait: links vectors, forgets documents that are gone. Says whether there is more.
+    /// Runs background maintenance: links vectors and reclaims deleted documents. Returns whether
+    /// work remains.
     ///
-    /// A step of the budget is about a posting. A vector counts as many as linking it takes time.
+    /// One budget unit is about one posting. Linking a vector is charged in proportion to its CPU
+    /// time.
     pub fn work(&mut self, budget: u32) -> bool {
         const VECTOR_STEPS: u32 = 10_000;
         const RELEASED_TOGETHER: u32 = 16;
@@ -372,12 +376,12 @@ impl Index {
         Some(texts.from(b"").filter(|(_, text)| field.is_tag(*text)).map(|(text, _)| text))
     }
 
-    /// Documents that were not indexed, since a field's content does not fit.
+    /// Documents that were not indexed because of an invalid field value.
     pub fn failures(&self) -> &Failures {
         &self.failures
     }
 
-    /// The same, because of this field.
+    /// Indexing failures caused by this field.
     pub fn field_failures(&self, field: usize) -> &Failures {
         &self.fields[field].failures
     }
@@ -398,7 +402,7 @@ impl Index {
         own.unwrap_or(self.definition.language)
     }
 
-    /// A hash of all that becomes words. It is 0 if nothing can.
+    /// A hash of the tokenizer's input. 0 if the schema has no text fields.
     fn fingerprint(&self, contents: &[Content<'_>], language: Language) -> u64 {
         if !self.definition.fields.iter().any(|field| matches!(field.kind, FieldKind::Text(_))) {
             return 0;

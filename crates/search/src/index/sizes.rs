@@ -1,19 +1,19 @@
-//! What an index takes in memory.
+//! Index memory usage.
 
 use super::{Columns, Index};
 use crate::fields::StringColumn;
 use crate::store::{bitmap_bytes, vec_bytes};
 
-/// Bytes of an index by what they are for.
+/// An index's memory usage by component, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sizes {
-    /// What is known of each document beside its fields.
+    /// Per-document metadata.
     pub documents: usize,
-    /// Words and stems.
+    /// The term dictionaries.
     pub terms: usize,
-    /// Which of them is where.
+    /// Posting lists.
     pub postings: usize,
-    /// Texts that can be sorted by.
+    /// Sortable text values and payloads.
     pub texts: usize,
     /// `TAG` fields.
     pub tags: usize,
@@ -28,7 +28,7 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// All of it.
+    /// The sum of all components.
     pub fn total(&self) -> usize {
         let Sizes { documents, terms, postings, texts, tags, numbers, places, shapes, vectors } =
             self;
@@ -37,7 +37,7 @@ impl Sizes {
 }
 
 impl Index {
-    /// What it takes in memory.
+    /// Returns the memory usage.
     pub fn sizes(&self) -> Sizes {
         let (terms, postings) = self.text.heap_bytes();
         let mut sizes = Sizes {
@@ -65,12 +65,12 @@ impl Index {
         sizes
     }
 
-    /// How many terms it has.
+    /// Number of terms.
     pub fn terms(&self) -> usize {
         self.text.terms()
     }
 
-    /// How many pairs of a term and a document, and how many vectors.
+    /// Number of postings plus vectors.
     pub fn records(&self) -> u64 {
         let vectors = self.fields.iter().map(|field| match &field.columns {
             Columns::Vector(vectors) => vectors.len() as u64,

@@ -1,7 +1,8 @@
-//! Synonyms that hold only for documents which are written later: `FT.SYNUPDATE … SKIPINITIALSCAN`.
+//! Synonyms that apply only to documents written later: `FT.SYNUPDATE … SKIPINITIALSCAN`.
 //!
-//! Queries look for all words of a group, so no document has to be read again for a new synonym. To leave the older
-//! documents out, each such update gets a number, and each document the number of the last one before it.
+//! Synonyms are expanded at query time, so adding one needs no reindexing. To exclude older
+//! documents, each such update gets a sequence number, and each document records the latest one
+//! when it is written.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::Index;
 use crate::error::SearchError;
 use crate::store::Pieces;
 
-/// Which documents are older than which synonyms. Without such updates it takes no memory.
+/// Tracks which documents predate which synonyms. Uses no memory without such updates.
 #[derive(Debug, Default)]
 pub(crate) struct LateSynonyms {
     last: u32,
@@ -19,12 +20,12 @@ pub(crate) struct LateSynonyms {
 }
 
 impl LateSynonyms {
-    /// The document has been written now.
+    /// Records a write to the document.
     pub(super) fn note(&mut self, doc: u32) {
         self.documents.set_sparse(doc, self.last, 0);
     }
 
-    /// The update that has put a word into a group, if older documents are left out.
+    /// The update that added a word to a group, if it excludes older documents.
     pub(crate) fn update_of(&self, group: &[u8], word: &str) -> Option<u32> {
         self.updates.get(group)?.get(word).copied()
     }
@@ -40,11 +41,11 @@ impl LateSynonyms {
 }
 
 impl Index {
-    /// Adds words to a group of synonyms. They hold for documents that are put in from now on. With `for_all`, these
-    /// and all earlier synonyms hold for all documents.
+    /// Adds words to a synonym group. They apply to documents indexed from now on. With `for_all`,
+    /// these and all earlier synonyms apply to all documents.
     ///
     /// # Errors
-    /// When the group would have too many.
+    /// If the group would exceed the size limit.
     pub fn update_synonyms(
         &mut self,
         group: &[u8],

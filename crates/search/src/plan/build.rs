@@ -1,4 +1,4 @@
-//! Makes cursors of a query.
+//! Builds the cursor tree for a query.
 
 use std::slice::Iter;
 
@@ -12,10 +12,10 @@ use crate::query::{Expansion, Kind, Node, Query, TagValue};
 use crate::store::DocSet;
 use crate::text::{Postings, TermKind};
 
-/// Makes cursors over an index as it is now.
+/// Builds cursors over the current state of an index.
 pub(crate) struct Builder<'i> {
     index: &'i Index,
-    /// Taken one after the other: parts are visited in the order in which they were prepared.
+    /// Consumed sequentially: query nodes are visited in the order in which they were prepared.
     prepared: Iter<'i, Prepared>,
     slop: Option<u32>,
     in_order: bool,
@@ -27,7 +27,7 @@ impl<'i> Builder<'i> {
         Builder { index, prepared: prepared.iter(), slop, in_order }
     }
 
-    /// A cursor for a part of the query.
+    /// Builds the cursor for a query node.
     pub(crate) fn cursor(&mut self, node: &'i Node) -> Cursor<'i> {
         let weight = node.attributes.weight.unwrap_or(1.0);
         let fields = node.fields.unwrap_or(u128::MAX);
@@ -74,13 +74,13 @@ impl<'i> Builder<'i> {
                 Some(Prepared::Near(near)) => {
                     Cursor::new(CursorKind::Near(near), near.len() as u64)
                 }
-                _ => panic!("a distance is prepared"),
+                _ => panic!("expected a prepared vector range"),
             },
         };
         cursor.weigh(weight)
     }
 
-    /// A word, or one that stands for it.
+    /// The union of a word and its expansions.
     fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
         let Expansion { word, stem, groups, sound } = expansion;
         let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).weigh(weight)];
@@ -95,7 +95,7 @@ impl<'i> Builder<'i> {
         Cursor::any(cursors, 1.0)
     }
 
-    /// Words that mean the same count like one.
+    /// Synonyms are scored as one term.
     fn group(&self, group: &Group, fields: u128) -> Cursor<'i> {
         let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
         let found: Vec<_> =
@@ -106,7 +106,7 @@ impl<'i> Builder<'i> {
         let cursors = found.into_iter().map(|(word, postings)| {
             let cursor = term_cursor(postings, fields, rarity);
             let Some(update) = late.update_of(&group.name, word) else { return cursor };
-            // It is only asked about documents that have the word.
+            // Only probed for documents that contain the word.
             let older =
                 Cursor::new(CursorKind::Column(Source::Before(late, update), None), u64::MAX);
             let newer = Cursor::new(CursorKind::Not(older.into()), u64::MAX);
@@ -184,7 +184,7 @@ impl<'i> Builder<'i> {
         Cursor::new(kind, docs.len())
     }
 
-    /// The columns of a field that can be searched.
+    /// The columns of a searchable field.
     fn columns(&self, name: &[u8]) -> Option<&'i Columns> {
         let field = self.index.definition.field(name)?;
         let can_search = !self.index.definition.fields[field].no_index;
@@ -194,7 +194,7 @@ impl<'i> Builder<'i> {
     fn terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
         match self.prepared.next() {
             Some(Prepared::Terms(terms)) => terms,
-            _ => panic!("a pattern is prepared"),
+            _ => panic!("expected a prepared pattern"),
         }
     }
 
@@ -202,7 +202,7 @@ impl<'i> Builder<'i> {
         match self.prepared.next() {
             Some(Prepared::Docs(docs)) => Some(docs),
             Some(Prepared::Column) => None,
-            _ => panic!("a range is prepared"),
+            _ => panic!("expected a prepared range"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Documents that fit a part of a query, in the order of their numbers.
+//! Cursors over the documents that match a query node, in ID order.
 
 use roaring::RoaringBitmap;
 use roaring::bitmap::Iter;
@@ -10,33 +10,33 @@ use crate::index::LateSynonyms;
 use crate::text::{Reader, TermKind};
 use crate::value::Value;
 
-/// Where a cursor is after a step.
+/// A cursor's position after a seek.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// At a document that fits.
+    /// At a matching document.
     At(u32),
-    /// No other document fits.
+    /// No more matches.
     End,
-    /// The budget is used up. No document before this one fits, which is behind the one that was asked for.
+    /// The budget is exhausted. There is no match before this ID, which is past the seek target.
     Rest(u32),
 }
 
-/// A cursor over the documents that fit.
+/// A cursor over matching documents.
 pub(crate) struct Cursor<'i> {
     pub(super) kind: Kind<'i>,
-    /// How much it counts.
+    /// Scoring weight.
     pub(super) weight: f64,
-    /// About how many documents fit.
+    /// Estimated number of matches.
     pub(super) estimate: u64,
-    /// The term that it looks for, if it is one of the query.
+    /// The query term that the cursor reads, if any.
     term: Option<(TermKind, &'i [u8])>,
-    /// Where it stands.
+    /// Current position.
     at: Step,
 }
 
 pub(super) enum Kind<'i> {
     Nothing,
-    /// All numbers. Whoever reads leaves out those without a document.
+    /// All IDs. The caller filters out unused ones.
     All,
     /// A term in text fields.
     Term(Reader<'i>, u128, Rarity),
@@ -45,18 +45,18 @@ pub(super) enum Kind<'i> {
     Docs(Iter<'i>),
     /// Documents with distances.
     Near(&'i [(u32, f64)]),
-    /// Values that fit. If documents are given, all that fit are among them.
+    /// A column scan, optionally restricted to a superset of the matches.
     Column(Source<'i>, Option<&'i RoaringBitmap>),
-    /// How far apart words may be, and whether in this order.
+    /// Intersection, with an optional slop and in-order flag.
     And(Vec<Cursor<'i>>, Option<(u32, bool)>),
     Or(Vec<Cursor<'i>>, Places),
-    /// Words that fit a pattern. Only the first that is in a document counts, as in Redis.
+    /// A pattern's expansions. As in Redis, only the first one that a document contains is scored.
     First(Vec<Cursor<'i>>, Places),
     Not(Box<Cursor<'i>>),
     Optional(Box<Cursor<'i>>),
 }
 
-/// Where each of many cursors stands: to look through numbers is quicker than to ask all.
+/// Cached position of each child cursor. Scanning these is faster than calling every child.
 type Places = Vec<u32>;
 
 pub(super) enum Source<'i> {
@@ -75,7 +75,7 @@ impl Source<'_> {
         }
     }
 
-    /// One more than the last document with a value.
+    /// Exclusive upper bound on the IDs of documents with a value.
     fn end(&self) -> u32 {
         match self {
             Source::Numeric(field, _) => field.end(),
@@ -102,7 +102,7 @@ impl<'i> Cursor<'i> {
         Cursor { term: Some((kind, term)), ..self }
     }
 
-    /// Documents that fit one of these. What is said of their weight counts for all together.
+    /// The union of `cursors`. The weight applies to the union as a whole.
     pub(super) fn any(mut cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
         cursors.retain(|cursor| !matches!(cursor.kind, Kind::Nothing));
         if cursors.is_empty() || (cursors.len() == 1 && weight == 1.0) {
@@ -113,7 +113,7 @@ impl<'i> Cursor<'i> {
         Cursor { weight, ..Cursor::new(Kind::Or(cursors, places), estimate) }
     }
 
-    /// Documents that fit one of these, of which the first counts for all.
+    /// A union in which only the first matching child is scored.
     pub(super) fn first(cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
         let any = Cursor::any(cursors, weight);
         match any.kind {
@@ -122,7 +122,7 @@ impl<'i> Cursor<'i> {
         }
     }
 
-    /// Documents that fit all of these, with their words near each other if that is asked for.
+    /// The intersection of `cursors`, with an optional proximity constraint.
     pub(super) fn all(mut cursors: Vec<Cursor<'i>>, slop: Option<(u32, bool)>) -> Cursor<'i> {
         if cursors.iter().any(|cursor| matches!(cursor.kind, Kind::Nothing)) {
             return Cursor::nothing();
@@ -131,19 +131,19 @@ impl<'i> Cursor<'i> {
             return cursors.pop().unwrap_or_else(Cursor::nothing);
         }
         if slop.is_none() {
-            // The fewest first: the others only have to agree.
+            // Most selective first; the others are only probed.
             cursors.sort_by_key(|cursor| cursor.estimate);
         }
         let estimate = cursors.iter().map(|cursor| cursor.estimate).min().unwrap_or_default();
         Cursor::new(Kind::And(cursors, slop), estimate)
     }
 
-    /// Whether it stands at this document.
+    /// Whether the cursor is positioned at `doc`.
     pub(super) fn is_at(&self, doc: u32) -> bool {
         self.at == Step::At(doc)
     }
 
-    /// Goes to the first document from this one on. `end` is one more than the last number.
+    /// Advances to the first match at or after `target`. `end` is the exclusive upper bound on IDs.
     pub(crate) fn seek(&mut self, target: u32, end: u32, budget: &mut u32) -> Step {
         match self.at {
             Step::At(doc) if doc >= target => return self.at,
@@ -172,7 +172,7 @@ impl<'i> Cursor<'i> {
             }
             Kind::Not(cursor) => seek_not(cursor, target, end, budget),
             Kind::Optional(cursor) => {
-                // Whether the other one stands there, too, is needed to weigh the document.
+                // Advance the child too: scoring needs to know whether it matches.
                 cursor.seek(target, end, budget);
                 at((target < end).then_some(target))
             }
@@ -180,7 +180,7 @@ impl<'i> Cursor<'i> {
         self.at
     }
 
-    /// Whether a document fits. Later ones are asked for later.
+    /// Tests whether `doc` matches. Call in ascending ID order.
     fn has(&mut self, doc: u32, end: u32, budget: &mut u32) -> Has {
         let fits = match &mut self.kind {
             Kind::All => true,
@@ -202,7 +202,8 @@ impl<'i> Cursor<'i> {
         Has::No(doc + 1)
     }
 
-    /// Adds where its words stand in the document at which it is. Says whether it has words or tags.
+    /// Appends the term positions in the current document. Returns whether the cursor matched terms
+    /// or tags.
     pub(super) fn positions(&self, doc: u32, out: &mut Positions) -> bool {
         if !self.is_at(doc) {
             return false;
@@ -228,7 +229,7 @@ impl<'i> Cursor<'i> {
         }
     }
 
-    /// Adds the terms that it has found in the document at which it is.
+    /// Appends the terms matched in the current document.
     pub(crate) fn terms(&self, doc: u32, out: &mut Vec<Value>) {
         if !self.is_at(doc) {
             return;
@@ -240,7 +241,7 @@ impl<'i> Cursor<'i> {
                 TermKind::Sound => [b"<", term].concat(),
             })),
             (Kind::And(cursors, _) | Kind::Or(cursors, _), _) => {
-                // A stem adds nothing to the word that has it.
+                // Omit the stem if the word itself matched.
                 let is_stem = |one: &&Cursor<'_>| matches!(one.term, Some((TermKind::Stem, _)));
                 let found = cursors.iter().filter(|cursor| cursor.is_at(doc));
                 let has_word = found.clone().any(|cursor| !is_stem(&cursor));
@@ -256,7 +257,7 @@ impl<'i> Cursor<'i> {
         }
     }
 
-    /// Whether it has found words in the document at which it is.
+    /// Whether the cursor matched text terms in the current document.
     pub(super) fn has_words(&self, doc: u32) -> bool {
         self.is_at(doc)
             && match &self.kind {
@@ -268,13 +269,13 @@ impl<'i> Cursor<'i> {
             }
     }
 
-    /// Whether it puts others together.
+    /// Whether this is a union or intersection.
     pub(super) fn is_group(&self) -> bool {
         matches!(self.kind, Kind::And(..) | Kind::Or(..) | Kind::First(..))
     }
 }
 
-/// Those of a union's cursors that stand at a document.
+/// The children of a union that are positioned at `doc`.
 #[inline]
 pub(super) fn all_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
@@ -285,7 +286,7 @@ pub(super) fn all_at<'c, 'i>(
     at.map(|(_, cursor)| cursor).filter(move |cursor| cursor.is_at(doc))
 }
 
-/// The first of them.
+/// The first child of a union that is positioned at `doc`.
 pub(super) fn first_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
     places: &'c [u32],
@@ -294,10 +295,10 @@ pub(super) fn first_at<'c, 'i>(
     all_at(cursors, places, doc).next()
 }
 
-/// What a cursor knows of a document.
+/// The result of probing a cursor for a document.
 enum Has {
     Yes,
-    /// No, and nothing before this one fits.
+    /// No match, and none before this ID.
     No(u32),
 }
 
@@ -341,7 +342,7 @@ fn seek_column(
         if *budget == 0 {
             return Step::Rest(doc + 1);
         }
-        // To look at a column is quick.
+        // Column reads are cheap.
         *budget -= u32::from(doc % 8 == 0);
     }
     Step::End
@@ -395,7 +396,7 @@ fn seek_any(
 ) -> Step {
     let (mut first, mut rest) = (u32::MAX, u32::MAX);
     for (cursor, place) in cursors.iter_mut().zip(places) {
-        // One that has to be asked again stands at 0, one at its end behind all documents.
+        // 0 marks a child that needs another seek; `u32::MAX` marks an exhausted one.
         if *place < target || *place == 0 {
             *place = match cursor.seek(target, end, budget) {
                 Step::At(doc) => doc,
@@ -410,7 +411,7 @@ fn seek_any(
             first = first.min(*place);
         }
     }
-    // The one that rests may fit as well where another stands.
+    // A child that yielded may also match at another child's position.
     if rest <= first && rest != u32::MAX {
         Step::Rest(rest)
     } else if first == u32::MAX {

@@ -1,7 +1,7 @@
-//! How a query is answered: what it needs to know first, then documents in the order of their numbers.
+//! Query execution: a preparation phase, then iteration over matches in ID order.
 //!
-//! A plan rests wherever its budget ends. Its cursors point into the index, so they are made anew for each
-//! stretch of work and go to the first document that was not looked at.
+//! A plan yields when its budget runs out. Cursors borrow the index, so they are rebuilt for each
+//! time slice and seek to the first unvisited document.
 
 mod build;
 mod cursor;

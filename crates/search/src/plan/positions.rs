@@ -1,13 +1,14 @@
-//! How near the words of a query stand to each other in a document.
+//! Term proximity within a document.
 
 use smallvec::SmallVec;
 
 use super::cursor::Cursor;
 
-/// Where the words of one part stand in a document. They are looked at for each one, and are nearly always few.
+/// The term positions of one query node. Stored inline: they are collected per document and are
+/// nearly always few.
 pub(super) type Positions = SmallVec<[u32; 8]>;
 
-/// Where the words of each part stand, of those that have words. Groups of nothing but tags stand nowhere.
+/// The positions of each child that has terms. A group of only tags gets an empty list.
 fn all_positions<'c>(
     cursors: impl Iterator<Item = &'c Cursor<'c>>,
     doc: u32,
@@ -24,25 +25,25 @@ fn all_positions<'c>(
     all
 }
 
-/// Whether at some place at most so many other words stand between those of the query.
+/// Whether the query terms occur with at most `slop` other words between them.
 pub(super) fn are_near(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
     let mut positions = all_positions(cursors.iter(), doc);
     positions.retain(|positions| !positions.is_empty());
     if positions.is_empty() {
-        // Tags and numbers stand nowhere. Words without positions cannot be shown to be near.
+        // Tags and numbers have no positions and pass. Terms indexed without positions fail.
         return !cursors.iter().any(|cursor| cursor.has_words(doc));
     }
     if in_order { are_in_order(&positions, slop) } else { are_together(&positions, slop) }
 }
 
-/// Whether each word can follow the one before it, with so many others between them in all.
+/// Whether the terms occur in order, with at most `slop` intervening words in total.
 fn are_in_order(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
     'start: for &start in first {
         let (mut last, mut between) = (start, 0);
         for (positions, next) in others.iter().zip(&mut next) {
-            // Later starts need nothing before this.
+            // Later starts cannot use earlier positions.
             while positions.get(*next).is_some_and(|position| *position <= last) {
                 *next += 1;
             }
@@ -58,7 +59,7 @@ fn are_in_order(positions: &[Positions], slop: u32) -> bool {
     false
 }
 
-/// Whether some place has all words, in any order, with at most so many others between them.
+/// Whether the terms occur in any order, with at most `slop` intervening words.
 fn are_together(positions: &[Positions], slop: u32) -> bool {
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, positions.len());
     if positions.is_empty() {
@@ -80,9 +81,9 @@ fn are_together(positions: &[Positions], slop: u32) -> bool {
     }
 }
 
-/// By how much a score is divided: words count more where they stand together.
+/// The proximity divisor of a score: closer terms score higher.
 ///
-/// Each part is compared with the next one, as in Redis, so the order of the parts matters.
+/// As in Redis, each child is compared with the next, so their order matters.
 pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone, doc: u32) -> f64 {
     let parts = cursors.clone().filter(|cursor| cursor.is_at(doc)).count();
     if parts < 2 {
@@ -92,7 +93,7 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
     let squares = positions.windows(2).map(|pair| {
         let apart = match (&pair[0][..], &pair[1][..]) {
             ([], []) => 0,
-            // Redis takes what stands nowhere for something before the first word.
+            // Redis treats a child without positions as preceding the first word.
             ([], [first, ..]) | ([first, ..], []) => first + 1,
             (a, b) => apart(a, b),
         };
@@ -104,7 +105,7 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
     }
 }
 
-/// The least distance between two ascending lists.
+/// The minimum distance between elements of two sorted lists.
 fn apart(a: &[u32], b: &[u32]) -> u32 {
     let (mut a, mut b) = (a.iter().peekable(), b.iter().peekable());
     let mut least = u32::MAX;

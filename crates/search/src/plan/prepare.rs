@@ -1,5 +1,5 @@
-//! What has to be found out before documents are read: words that fit patterns, vectors within a distance,
-//! shapes, and documents of ranges so small that nobody should look at all others.
+//! Work done before iteration: expands patterns, runs vector range and shape searches, and
+//! materializes ranges that are selective enough to avoid a column scan.
 
 use std::sync::Arc;
 
@@ -12,31 +12,31 @@ use crate::query::{Kind, Node, PatternLimits, TagValue, Within};
 use crate::shape::ShapeSearch;
 use crate::vector::{Accepted, VectorField, VectorSearch, Wanted};
 
-/// Documents that are collected for a range at most. More are found by looking at the column.
+/// Maximum number of documents to materialize for a range. Larger ranges use a column scan.
 const COLLECTED_MAX: usize = 50_000;
 
-/// Tags that are looked at one by one. More are put together first.
+/// Maximum number of tags with their own cursors. More are merged into one bitmap first.
 pub(super) const TAGS_APART_MAX: usize = 32;
 
-/// What was found out for a part of a query.
+/// The precomputed result for a query node.
 #[derive(Debug, Clone)]
 pub(crate) enum Prepared {
-    /// Words or tags that fit a pattern, in order.
+    /// The terms or tags that match a pattern, sorted.
     Terms(Vec<Arc<[u8]>>),
-    /// Documents with their distances, by number.
+    /// Documents and their distances, sorted by ID.
     Near(Vec<(u32, f64)>),
-    /// These documents, and perhaps some more than fit.
+    /// Candidate documents, possibly a superset of the matches.
     Docs(RoaringBitmap),
-    /// Nothing: looking at the column is the better way.
+    /// Nothing precomputed: a column scan is cheaper.
     Column,
 }
 
-/// What is being found out, in the order in which the parts stand in the query.
+/// Pending and completed preparation tasks, in query order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Preparation {
     tasks: std::collections::VecDeque<Task>,
     done: Vec<Prepared>,
-    /// The names under which rows have distances, and whose they are.
+    /// Each distance alias and the index of the task that produces it.
     distances: Vec<(Box<[u8]>, usize)>,
     truncated: bool,
     patterns: PatternLimits,
@@ -107,7 +107,7 @@ impl Preparation {
         }
     }
 
-    /// Does some of the work. Says whether all is done.
+    /// Runs until the budget is exhausted. Returns whether all tasks are complete.
     pub(crate) fn run(&mut self, index: &Index, budget: &mut u32) -> bool {
         while let Some(task) = self.tasks.front_mut() {
             if *budget == 0 {
@@ -123,24 +123,25 @@ impl Preparation {
         true
     }
 
-    /// What was found out.
+    /// The completed results.
     pub(crate) fn done(&self) -> &[Prepared] {
         &self.done
     }
 
-    /// Which of the results has the distances with this name.
+    /// Index of the result that holds the distances with this alias.
     pub(crate) fn distance_named(&self, name: &[u8]) -> Option<usize> {
         let found = self.distances.iter().find(|(known, _)| **known == *name);
         found.map(|(_, number)| *number)
     }
 
-    /// Whether a pattern stands for more words than are looked for.
+    /// Whether a pattern reached the expansion limit.
     pub(crate) fn is_truncated(&self) -> bool {
         self.truncated
     }
 }
 
-/// A search for what fits a pattern. Those with one letter would fit half of all words.
+/// Creates the scan for a pattern. Too short an affix matches nothing, since it would expand to too
+/// many terms.
 fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
     let limit = match pattern {
         Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part)
@@ -154,7 +155,7 @@ fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
 }
 
 impl Task {
-    /// Does some of it, and gives the result when that is there.
+    /// Advances the task. Returns its result once complete.
     fn run(&mut self, index: &Index, budget: &mut u32) -> Option<Prepared> {
         match self {
             Task::Words(scan) => {
@@ -206,7 +207,7 @@ impl Task {
     }
 }
 
-/// The documents of a range, if they are few compared with all.
+/// Materializes a range if it is selective enough.
 fn collect<I: Iterator<Item = u32>>(
     field: &NumericField,
     count: usize,
@@ -220,7 +221,7 @@ fn collect<I: Iterator<Item = u32>>(
     Prepared::Docs(docs().collect())
 }
 
-/// What a search found, by the documents' numbers.
+/// A vector search's results, sorted by document ID.
 pub(crate) fn by_number(search: &VectorSearch, field: &VectorField) -> Vec<(u32, f64)> {
     let mut found = search.found(field);
     found.sort_unstable_by_key(|(doc, _)| *doc);

@@ -1,44 +1,44 @@
-//! How well a document fits.
+//! Relevance scoring.
 
 use super::cursor::{Cursor, Kind, all_at, first_at};
 use super::positions::distance;
 use crate::documents::{Documents, Weights};
 
-/// `BM25STD`: how soon more of the same word counts no more.
+/// `BM25STD`: term frequency saturation.
 const SATURATION: f64 = 1.2;
 
-/// `BM25STD`: how much long documents are held back.
+/// `BM25STD`: strength of length normalization.
 const LENGTH_WEIGHT: f64 = 0.75;
 
-/// `BM25STD.TANH`: what scores are divided by before they are bent, as in Redis 8.
+/// `BM25STD.TANH`: divisor applied before `tanh`, as in Redis 8.
 const BEND: f64 = 4.0;
 
-/// A way to compute scores.
+/// A scoring function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Scorer {
-    /// `TFIDF`, the default of Redis before 8: by the document's most frequent word.
+    /// `TFIDF`, the default before Redis 8: normalized by the document's highest term frequency.
     Tfidf,
-    /// `TFIDF.DOCNORM`: by its length.
+    /// `TFIDF.DOCNORM`: normalized by document length.
     TfidfDocNorm,
-    /// `BM25`: an older form.
+    /// `BM25`: the legacy variant.
     Bm25,
     /// `BM25STD`, the default from Redis 8 on.
     #[default]
     Bm25Std,
-    /// `BM25STD.TANH`: the same, bent to stay below 1.
+    /// `BM25STD.TANH`: `BM25STD` mapped below 1 with `tanh`.
     Bm25StdTanh,
-    /// `BM25STD.NORM`: the same, as parts of the highest one.
+    /// `BM25STD.NORM`: `BM25STD` divided by the highest score.
     Bm25StdNorm,
-    /// `DISMAX`: frequencies alone.
+    /// `DISMAX`: term frequencies only.
     DisMax,
-    /// `DOCSCORE`: what the document says of itself.
+    /// `DOCSCORE`: the document's own score.
     DocScore,
-    /// `HAMMING`: by the bits in which its payload differs from that of the query.
+    /// `HAMMING`: based on the Hamming distance between the document and query payloads.
     Hamming,
 }
 
 impl Scorer {
-    /// The scorer that queries call so.
+    /// Looks up a scorer by name.
     pub fn named(name: &[u8]) -> Option<Scorer> {
         const NAMES: [(&str, Scorer); 9] = [
             ("TFIDF", Scorer::Tfidf),
@@ -56,10 +56,10 @@ impl Scorer {
     }
 }
 
-/// How much a term says, as few documents have it.
+/// A term's inverse document frequency.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rarity {
-    /// For `TFIDF`: whole steps.
+    /// For `TFIDF`: rounded down to an integer.
     steps: f64,
     /// For `BM25STD`.
     smooth: f64,
@@ -74,12 +74,12 @@ impl Rarity {
     }
 }
 
-/// How much a word says of a text, as few documents have it.
+/// Inverse document frequency, as used by `TFIDF`.
 pub(crate) fn rarity(documents: usize, with_term: u64) -> f64 {
     Rarity::new(documents, with_term).steps
 }
 
-/// How far the words of the query stand from each other in a document.
+/// The distance between the query terms in a document.
 fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
     match &cursor.kind {
         Kind::And(cursors, _) => distance(cursors.iter(), doc),
@@ -92,10 +92,10 @@ fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scoring {
     scorer: Scorer,
-    /// Whether scores are bent to stay below 1.
+    /// Whether `tanh` is applied to scores.
     is_bent: bool,
     length_average: f64,
-    /// `BM25STD`: how much each word of a document holds it back.
+    /// `BM25STD`: the length penalty per document term.
     by_length: f64,
 }
 
@@ -105,14 +105,14 @@ impl Scoring {
         let by_length = SATURATION * LENGTH_WEIGHT / length_average;
         let is_bent = scorer == Scorer::Bm25StdTanh;
         let scorer = match scorer {
-            // The highest score is only known in the end.
+            // Normalized later, once the highest score is known.
             Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => Scorer::Bm25Std,
             scorer => scorer,
         };
         Scoring { scorer, is_bent, length_average, by_length }
     }
 
-    /// The score of the document at which the cursor stands.
+    /// Scores the cursor's current document.
     pub(crate) fn score(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
         let words = || self.words(cursor, doc, weights);
         let near = || slop(cursor, doc);
@@ -126,24 +126,25 @@ impl Scoring {
             }
             Scorer::DisMax => words(),
             Scorer::DocScore => own,
-            // Payloads are compared elsewhere. A query without one says nothing.
+            // Payloads are compared elsewhere. A query without a payload scores 0.
             Scorer::Hamming => 0.0,
         }
     }
 
-    /// Whether scores come from [a sum](Scoring::of_sum) over the parts of the query, wherever the words stand.
+    /// Whether scores derive from [a sum](Scoring::of_sum) over the query nodes, independent of
+    /// term positions.
     pub(super) fn is_a_sum(&self) -> bool {
         self.scorer == Scorer::Bm25Std
     }
 
-    /// `BM25STD`: the score of a document for which the words of the query say so much.
+    /// `BM25STD`: the final score, given the sum of the term scores.
     #[inline]
     pub(super) fn of_sum(&self, sum: f64, weights: &Weights) -> f64 {
         let score = sum * f64::from(weights.score);
         if self.is_bent { (score / BEND).tanh() } else { score }
     }
 
-    /// `BM25STD`: what a term says for a document.
+    /// `BM25STD`: a term's contribution to the score.
     #[inline]
     pub(super) fn of_term(
         &self,
@@ -155,18 +156,18 @@ impl Scoring {
         weight * rarity.smooth * self.saturated(frequency, own)
     }
 
-    /// `BM25STD`: what `*` says for a document.
+    /// `BM25STD`: the contribution of `*` to the score.
     #[inline]
     pub(super) fn of_any(&self, weights: &Weights) -> f64 {
         self.saturated(1.0, weights)
     }
 
-    /// How that score comes about: a line for each part. Its own parts follow, with one more space in front.
+    /// Explains a score, one line per node. Children are indented by one more space.
     pub(crate) fn explain(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> String {
         let (own, slop) = (weights.score, slop(cursor, doc));
         let divisors = match self.scorer {
             Scorer::DocScore => return format!("Document's score is {own:.2}"),
-            Scorer::Hamming => return "1 / (1 + bits in which the payloads differ)".to_owned(),
+            Scorer::Hamming => return "1 / (1 + Hamming distance of the payloads)".to_owned(),
             Scorer::DisMax => None,
             Scorer::Tfidf => {
                 Some(format!(" / norm {} / slop {slop}", weights.frequency_max.max(1)))
@@ -243,7 +244,7 @@ impl Scoring {
             Kind::All if name == "TFIDF" => {
                 format!("(TFIDF {value:.2} = Weight {weight:.2} * Frequency 1)")
             }
-            _ if parts.is_empty() => format!("({name} {value:.2} for a part without words)"),
+            _ if parts.is_empty() => format!("({name} {value:.2} for a node without terms)"),
             _ => {
                 let together = if weight == 0.0 { 0.0 } else { value / weight };
                 match self.scorer {
@@ -263,7 +264,7 @@ impl Scoring {
         }
     }
 
-    /// What the words of the query say for a document.
+    /// The combined score of the query terms for a document.
     fn words(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
         if !cursor.is_at(doc) {
             return 0.0;
@@ -295,7 +296,7 @@ impl Scoring {
             Kind::Optional(cursor) => self.words(cursor, doc, weights),
             Kind::Nothing | Kind::Not(_) => 0.0,
             Kind::All if self.scorer == Scorer::Bm25Std => self.of_any(weights),
-            // Numbers, places and the like are there or not.
+            // Numeric, geo and similar filters have no term frequency.
             _ if self.scorer == Scorer::Bm25Std => 0.0,
             _ if self.scorer == Scorer::Bm25 => {
                 self.term(1.0, Rarity { steps: 1.0, smooth: 1.0 }, weight, weights)
@@ -308,7 +309,7 @@ impl Scoring {
         match self.scorer {
             Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * rarity.steps,
             Scorer::Bm25 => {
-                // Redis has fewer digits of it, and clients compare all.
+                // Redis uses single precision for k1, and clients compare scores exactly.
                 let held_back = f64::from(SATURATION as f32) * (0.5 + 0.5 * self.length_average);
                 rarity.steps * frequency / (frequency + held_back)
             }

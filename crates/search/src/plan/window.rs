@@ -1,7 +1,7 @@
-//! Documents that fit, some hundred at a time.
+//! Block-at-a-time matching over windows of document IDs.
 //!
-//! A query that fits many documents spends its time in going from one to the next. Here each part of the query marks
-//! its documents in a window of numbers, in a loop of its own, and the marks are combined a word at a time.
+//! A query with many matches spends its time advancing cursors. Here each query node instead fills
+//! a bitset for the window in a tight loop, and the bitsets are combined a word at a time.
 //!
 //! **Invariant:** documents and scores are exactly those that [`Cursor::seek`] and [`Scoring::score`] give.
 
@@ -12,40 +12,43 @@ use super::score::{Rarity, Scoring};
 use crate::documents::{Documents, PLAIN, Weights};
 use crate::text::Reader;
 
-/// Documents of a window. It begins at a multiple of this.
+/// Documents per window. Windows are aligned to this size.
 pub(crate) const WINDOW: u32 = 512;
 const WORDS: usize = WINDOW as usize / 64;
 
-/// A query is read in windows if one document of so many fits.
+/// Windows are used if at least one in this many documents matches.
 const SPARSE: u64 = 16;
-/// The most parts of such a query: each looks at every window.
+/// Maximum number of nodes in such a query, since each visits every window.
 const PARTS_MAX: usize = 24;
-/// The same where many more fit: one by one, each document would look at every part.
+/// Denser queries get a higher node limit, since per-document iteration would visit every node
+/// anyway.
 const DENSE: u64 = 4;
 const DENSE_PARTS_MAX: usize = 1024;
-/// Steps of a budget that a part takes for a window, beside those for its documents.
+/// Fixed budget cost per node and window, in addition to the cost per document.
 const PART_STEPS: u32 = 24;
-/// A term does nothing for the other documents. With more, a wide union would do little but begin each stretch anew.
+/// Lower for terms, which do no work for non-matching documents. At a higher cost, a wide union
+/// would spend most of each time slice rebuilding its cursors.
 const TERM_STEPS: u32 = 4;
 
 /// A bit for each document of a window.
 pub(crate) type Marks = [u64; WORDS];
 
-/// What is known of the documents from one number to another.
+/// Evaluation state for a range of document IDs.
 pub(crate) struct Window<'w> {
     docs: Range<u32>,
     documents: &'w Documents,
-    /// Those of its documents, as far as they have any.
+    /// The weights of the window's documents. May be shorter than the window.
     weights: &'w [Weights],
     scoring: Option<&'w Scoring>,
-    /// What the words of the query say for each document. Empty if they say nothing for any.
+    /// Sum of term scores per document. Empty if nothing was scored.
     sums: Vec<f64>,
-    /// How much work it was.
+    /// Budget consumed.
     pub(crate) steps: u32,
 }
 
 impl Cursor<'_> {
-    /// Whether to read in windows is possible, and worth it. `end` is one more than the last number.
+    /// Whether windowed evaluation is possible and worthwhile. `end` is the exclusive upper bound
+    /// on IDs.
     pub(crate) fn suits_windows(&self, scoring: Option<&Scoring>, end: u32) -> bool {
         let fits_one_of = |count: u64| self.estimate.saturating_mul(count) >= end.into();
         let parts_max = if fits_one_of(DENSE) { DENSE_PARTS_MAX } else { PARTS_MAX };
@@ -54,7 +57,7 @@ impl Cursor<'_> {
             && self.parts().is_some_and(|parts| parts <= parts_max)
     }
 
-    /// How many cursors it is made of. `None` if one of them has to look at single documents.
+    /// Number of cursors in the tree, or `None` if any needs per-document evaluation.
     fn parts(&self) -> Option<usize> {
         match &self.kind {
             Kind::And(cursors, None) | Kind::Or(cursors, _) => {
@@ -71,7 +74,7 @@ impl Cursor<'_> {
 }
 
 impl<'w> Window<'w> {
-    /// For these documents, which lie in one window.
+    /// `docs` must lie within one window.
     pub(crate) fn new(
         docs: Range<u32>,
         documents: &'w Documents,
@@ -81,7 +84,7 @@ impl<'w> Window<'w> {
         Window { docs, documents, weights, scoring, sums: Vec::new(), steps: 0 }
     }
 
-    /// The number that the first mark stands for.
+    /// The document ID of bit 0.
     pub(crate) fn base(&self) -> u32 {
         self.docs.start / WINDOW * WINDOW
     }
@@ -91,7 +94,7 @@ impl<'w> Window<'w> {
         self.sums.is_empty()
     }
 
-    /// The score of a document that fits.
+    /// The score of a matching document.
     #[inline]
     pub(crate) fn score(&self, doc: u32) -> f64 {
         match (self.scoring, self.sums.get(place(doc))) {
@@ -100,12 +103,12 @@ impl<'w> Window<'w> {
         }
     }
 
-    /// Those of the marked documents whose score is higher than this. The window has to have scores.
+    /// Filters `marks` to documents that score above `score`. The window must have scores.
     pub(crate) fn above(&self, marks: Marks, score: f64) -> Marks {
         let (mut above, own_max) = ([0; WORDS], self.documents.score_max());
         let words = marks.into_iter().zip(self.sums.as_chunks::<64>().0).zip(&mut above);
         for (first, ((mut word, sums), out)) in (self.base()..).step_by(64).zip(words) {
-            // No score is higher than this product, and the processor compares several at once.
+            // This product is an upper bound on the score, and the check compiles to SIMD.
             if !sums.iter().fold(false, |any, sum| any | (sum.abs() * own_max > score)) {
                 continue;
             }
@@ -118,8 +121,8 @@ impl<'w> Window<'w> {
         above
     }
 
-    /// Marks the documents that fit a cursor which [suits](Cursor::suits_windows), and adds to their scores. Later
-    /// windows are read later.
+    /// Marks and scores the matches of a cursor that [supports windows](Cursor::supports_windows).
+    /// Windows must be read in ascending order.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
         let (docs, weight, mut marks) = (self.docs.clone(), cursor.weight, [0; WORDS]);
         self.steps += if matches!(cursor.kind, Kind::Term(..)) { TERM_STEPS } else { PART_STEPS };
@@ -160,13 +163,14 @@ impl<'w> Window<'w> {
             }
             Kind::Optional(cursor) => marks = either(self.read(cursor), self.all()),
             Kind::And(..) | Kind::First(..) | Kind::Near(_) | Kind::Column(..) => {
-                unreachable!("such a cursor does not suit windows")
+                unreachable!("this cursor does not support windows")
             }
         }
         marks
     }
 
-    /// First all postings are read, then all scores computed: the processor does several at once in such loops.
+    /// Decodes all postings first and scores them afterwards, so that the CPU can overlap
+    /// iterations.
     #[inline(never)]
     fn read_term(
         &mut self,
@@ -199,7 +203,7 @@ impl<'w> Window<'w> {
         marks
     }
 
-    /// What the parts of a group say counts only where the whole fits.
+    /// The children's scores count only where the whole group matches.
     fn read_group(
         &mut self,
         cursors: &mut [Cursor<'_>],
@@ -233,7 +237,7 @@ impl<'w> Window<'w> {
         self.sums[place(doc)] += part(scoring, of(self.weights, doc));
     }
 
-    /// The marks of all its documents.
+    /// A bitset of all documents in the range.
     fn all(&self) -> Marks {
         let base = self.base();
         let before = |doc: u32, word: usize| {
@@ -249,7 +253,7 @@ fn place(doc: u32) -> usize {
     (doc % WINDOW) as usize
 }
 
-/// The weights of a document, among those of its window.
+/// Looks up a document in its window's weights.
 #[inline]
 fn of(weights: &[Weights], doc: u32) -> &Weights {
     weights.get(place(doc)).unwrap_or(&PLAIN)
@@ -268,7 +272,7 @@ fn either(one: Marks, other: Marks) -> Marks {
     std::array::from_fn(|word| one[word] | other[word])
 }
 
-/// The documents that are marked, if the first mark stands for this one.
+/// Iterates over the marked documents. Bit 0 is `base`.
 #[inline]
 pub(crate) fn marked(marks: Marks, base: u32) -> impl Iterator<Item = u32> {
     (0..).zip(marks).flat_map(move |(number, mut word)| {
@@ -280,7 +284,7 @@ pub(crate) fn marked(marks: Marks, base: u32) -> impl Iterator<Item = u32> {
     })
 }
 
-/// Those of a bitmap's documents that lie in a range. The bitmap stays before them.
+/// Iterates over a bitmap's documents in `range`, leaving `docs` at the start of the range.
 fn within<'i>(
     docs: &mut roaring::bitmap::Iter<'i>,
     range: Range<u32>,

@@ -1,4 +1,4 @@
-//! What stands behind an arrow: attributes of a part, and the search for near vectors.
+//! Parses what follows `=>`: node attributes and `KNN` clauses.
 
 use super::lexer::Token;
 use super::parser::{Parser, unescape};
@@ -12,7 +12,7 @@ use crate::error::{SearchError, text};
 type Pair<'q> = (&'q [u8], &'q [u8]);
 
 impl<'q> Parser<'q> {
-    /// `=>{$name: value; …}` for the part before it.
+    /// Parses `=>{$name: value; …}` for the preceding node.
     pub(super) fn read_attributes(&mut self, node: Option<&mut Node>) -> Result<(), SearchError> {
         let pairs = self.pairs()?;
         let Some(node) = node else { return Ok(()) };
@@ -26,7 +26,7 @@ impl<'q> Parser<'q> {
                 }
                 b"slop" => {
                     let slop = parse::<i64>(value).filter(|slop| *slop >= -1);
-                    // −1 means any.
+                    // −1 means unlimited.
                     attributes.slop = slop.and_then(|slop| u32::try_from(slop).ok());
                     attributes.in_order.get_or_insert(false);
                     slop.is_some()
@@ -57,7 +57,7 @@ impl<'q> Parser<'q> {
         Ok(())
     }
 
-    /// A distance must not hide a field.
+    /// A distance alias must not shadow a field.
     fn check_distance_name(&self, name: Option<&[u8]>) -> Result<(), SearchError> {
         match name.filter(|name| self.definition.field(name).is_some()) {
             Some(name) => {
@@ -68,8 +68,8 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// `[KNN count @field $vector …]`, behind an arrow. Whether only some documents are looked at decides
-    /// which options make sense.
+    /// Parses `[KNN count @field $vector …]` after `=>`. Some options are valid only with a
+    /// pre-filter.
     pub(super) fn read_nearest(&mut self, is_filtered: bool) -> Result<Nearest, SearchError> {
         self.expect(b'[')?;
         let items = self.items()?;
@@ -127,7 +127,7 @@ impl<'q> Parser<'q> {
         Ok(nearest)
     }
 
-    /// An arrow and the names and values between braces behind it.
+    /// Parses `=>` and the name-value pairs in braces.
     fn pairs(&mut self) -> Result<Vec<Pair<'q>>, SearchError> {
         self.take();
         self.expect(b'{')?;
@@ -154,12 +154,12 @@ impl<'q> Parser<'q> {
     }
 }
 
-/// What has been said of a search for near vectors.
+/// The `KNN` options seen so far.
 #[derive(Default)]
 struct Given {
-    /// Whether only some documents are looked at.
+    /// Whether the query has a pre-filter.
     is_filtered: bool,
-    /// Whether `HYBRID_POLICY` says that each of them is looked at by itself.
+    /// Whether `HYBRID_POLICY` selects brute force (`ADHOC_BF`).
     is_ad_hoc: Option<bool>,
     has_batch_size: bool,
     has_candidates: bool,
@@ -167,8 +167,8 @@ struct Given {
 }
 
 impl Given {
-    /// How documents are filtered is decided by their numbers, so these words change nothing. But a
-    /// contradiction is a mistake.
+    /// The filter strategy is chosen from the match count, so these options have no effect.
+    /// Conflicts are still errors.
     fn check(&self) -> Result<(), SearchError> {
         let is_ad_hoc = self.is_ad_hoc == Some(true);
         let irrelevant =
@@ -186,7 +186,7 @@ impl Given {
 }
 
 impl Nearest {
-    /// Takes an option. Says whether there is one of this name.
+    /// Sets an option. Returns whether the name is known.
     fn set(
         &mut self,
         given: &mut Given,
@@ -260,7 +260,7 @@ impl Within {
     }
 }
 
-/// Whether there is no graph that could be told how to search.
+/// Whether the field is `FLAT`, where graph search options do not apply.
 fn is_flat(options: Option<&VectorOptions>) -> bool {
     options.is_some_and(|options| options.algorithm == VectorAlgorithm::Flat)
 }

@@ -1,18 +1,18 @@
-//! Other words that are looked for as well: with the same stem, the same meaning or the same sound.
+//! Query expansion: stems, synonyms and phonetic codes.
 
 use super::{Kind, Node};
 use crate::definition::{Definition, FieldKind, Group, Language};
 use crate::error::SearchError;
 use crate::text::sound;
 
-/// A word, and what stands for it.
+/// A word and its expansions.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Expansion {
     pub(crate) word: Box<str>,
     pub(crate) stem: Box<str>,
-    /// Groups of words that mean the same.
+    /// Synonym groups.
     pub(crate) groups: Vec<Group>,
-    /// The code of words that sound alike, where a field has them.
+    /// The phonetic code, if a searched field is phonetic.
     pub(crate) sound: Option<Box<str>>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Expansion {
 pub(super) struct Expander<'d> {
     definition: &'d Definition,
     language: Language,
-    /// The fields that have sounds.
+    /// Mask of the phonetic fields.
     phonetic: u128,
 }
 
@@ -33,9 +33,9 @@ impl<'d> Expander<'d> {
         Expander { definition, language, phonetic: bits.fold(0, |all, bit: u128| all | bit) }
     }
 
-    /// Expands all words of a part, but not those in phrases, nor behind `-` and `~`.
+    /// Expands all words under a node, except in phrases and under `-` or `~`.
     ///
-    /// `sounds` is what a part around this one says of sounds.
+    /// `use_phonetic` is the inherited `$phonetic` attribute.
     pub(super) fn expand(&self, node: &mut Node, sounds: Option<bool>) -> Result<(), SearchError> {
         let sounds = node.attributes.phonetic.or(sounds);
         let phonetic = self.phonetic & node.fields.unwrap_or(u128::MAX) != 0;

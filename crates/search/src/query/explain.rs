@@ -1,4 +1,4 @@
-//! Shows how a query was understood, in the words of `FT.EXPLAIN`.
+//! Formats a parsed query for `FT.EXPLAIN`.
 
 use std::fmt::Write;
 
@@ -7,10 +7,10 @@ use crate::definition::{Definition, FieldKind};
 use crate::error::text;
 use crate::expand::Pattern;
 
-/// How the empty text is shown.
+/// Representation of the empty string.
 const EMPTY: &str = "\"\"";
 
-/// Writes parts below each other.
+/// Writes nodes as an indented tree.
 struct Writer<'q> {
     definition: &'q Definition,
     dialect: Dialect,
@@ -19,7 +19,7 @@ struct Writer<'q> {
 }
 
 impl Query {
-    /// How the query was understood, a part a line.
+    /// Formats the query tree, one node per line.
     pub fn explain(&self, definition: &Definition) -> String {
         let mut writer = Writer { definition, dialect: self.dialect, out: String::new(), depth: 0 };
         match (&self.nearest, &self.root) {
@@ -145,7 +145,7 @@ impl Writer<'_> {
         self.line(close);
     }
 
-    /// The text fields in which its words count.
+    /// Formats the node's field restriction.
     fn fields(&self, node: &Node) -> String {
         let Some(wanted) = node.fields else { return String::new() };
         let names = self.definition.fields.iter().filter(|field| match &field.kind {
@@ -157,7 +157,7 @@ impl Writer<'_> {
     }
 }
 
-/// As C prints it.
+/// Formats like C's `%f`.
 fn number(value: f64) -> String {
     if value.is_finite() { format!("{value:.6}") } else { value.to_string() }
 }

@@ -1,8 +1,8 @@
-//! Cuts a query into tokens.
+//! Query lexer.
 
 use crate::text::is_separator;
 
-/// What a word of a query is: itself, or the value of a parameter.
+/// A literal word or a parameter reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Text<'q> {
     Word(&'q [u8]),
@@ -20,9 +20,9 @@ impl<'q> Text<'q> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Token<'q> {
     Word(Text<'q>),
-    /// `word*`, `*word`, `*word*`: whether there is a star before and behind.
+    /// `word*`, `*word`, `*word*`, with flags for the leading and trailing star.
     Starred(Text<'q>, bool, bool),
-    /// `%word%`, with up to three signs at each side.
+    /// `%word%`, with up to three `%` on each side.
     Fuzzy(Text<'q>, u8),
     /// `"words"`
     Quoted(&'q [u8]),
@@ -30,7 +30,7 @@ pub(super) enum Token<'q> {
     Wildcard(Text<'q>),
     /// `@name`
     Field(&'q [u8]),
-    /// A sign: one of `|()-~:*[{`.
+    /// Punctuation, such as `|()-~:*[{`.
     Sign(u8),
     /// `=>`
     Arrow,
@@ -39,15 +39,15 @@ pub(super) enum Token<'q> {
     End,
 }
 
-/// Reads a query from the left.
+/// Splits a query into tokens.
 #[derive(Debug, Clone)]
 pub(super) struct Lexer<'q> {
     pub(super) query: &'q [u8],
-    /// Behind the last token.
+    /// Offset just past the last token.
     pub(super) at: usize,
-    /// Dialect 1 has no parameters, comparisons and wildcards.
+    /// Dialect 1 has no parameters, comparisons or wildcards.
     pub(super) is_first_dialect: bool,
-    /// Only behind a field do `<` and its like compare. Elsewhere they stand between words as other signs do.
+    /// Comparison operators are recognized only after a field. Elsewhere they are word separators.
     pub(super) is_behind_field: bool,
 }
 
@@ -56,7 +56,7 @@ impl<'q> Lexer<'q> {
         self.query.get(self.at + ahead).copied()
     }
 
-    /// The next token and where it begins.
+    /// Returns the next token and its offset.
     pub(super) fn next(&mut self) -> (Token<'q>, usize) {
         let mut compares = std::mem::take(&mut self.is_behind_field) && !self.is_first_dialect;
         loop {
@@ -112,7 +112,7 @@ impl<'q> Lexer<'q> {
                 b'|' | b'(' | b')' | b'-' | b'~' | b':' | b';' | b'[' | b']' | b'{' | b'}' => {
                     Token::Sign(byte)
                 }
-                // Spaces, and signs without a meaning.
+                // Whitespace and insignificant punctuation.
                 _ => {
                     compares &= byte.is_ascii_whitespace();
                     continue;
@@ -122,7 +122,7 @@ impl<'q> Lexer<'q> {
         }
     }
 
-    /// Whether an arrow leads to something: elsewhere `=>` are signs like others.
+    /// Whether `{` or `[` follows. Otherwise `=>` is ordinary punctuation.
     fn opens(&self, ahead: usize) -> bool {
         let rest = self.query.get(self.at + ahead..).unwrap_or_default();
         matches!(rest.trim_ascii_start().first(), Some(b'{' | b'['))
@@ -132,7 +132,7 @@ impl<'q> Lexer<'q> {
         !self.is_first_dialect && self.peek_byte(0).is_some_and(|next| !is_separator(next))
     }
 
-    /// A word, from here to the next separator that has no backslash before it.
+    /// Reads up to the next unescaped separator.
     pub(super) fn word(&mut self) -> &'q [u8] {
         let start = self.at;
         while let Some(byte) = self.peek_byte(0) {
@@ -145,10 +145,10 @@ impl<'q> Lexer<'q> {
         &self.query[start..self.at]
     }
 
-    /// A number with a sign or a point, if one begins here. It is one word: `-19` does not mean "not 19".
+    /// Reads a number with a sign or decimal point as one word: `-19` does not mean "not 19".
     fn number(&mut self) -> Option<&'q [u8]> {
         let rest = &self.query[self.at..];
-        // Where digits end that begin at this place, or behind one of these signs there.
+        // End of the digit run at `at`, after an optional prefix from `signs`.
         let digits = |at: usize, signs: &[u8]| {
             let from = at + usize::from(rest.get(at).is_some_and(|byte| signs.contains(byte)));
             let count = rest[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -178,7 +178,7 @@ impl<'q> Lexer<'q> {
         (!word.is_empty()).then_some(Text::Word(word))
     }
 
-    /// Two quotation marks, if they stand here.
+    /// Reads an empty quoted string, if present.
     fn empty_text(&mut self) -> Option<Text<'q>> {
         let is_there = matches!(self.query[self.at..], [b'"', b'"', ..] | [b'\'', b'\'', ..]);
         (is_there && !self.is_first_dialect).then(|| {
@@ -216,7 +216,7 @@ impl<'q> Lexer<'q> {
         })
     }
 
-    /// What stands before the next quotation mark.
+    /// Reads up to the closing quote.
     pub(super) fn quoted(&mut self, mark: u8) -> Option<&'q [u8]> {
         let (start, mut end) = (self.at, self.at);
         while *self.query.get(end)? != mark {
@@ -226,7 +226,7 @@ impl<'q> Lexer<'q> {
         Some(&self.query[start..end])
     }
 
-    /// A word between as many `%` as were read, one of them already.
+    /// Reads a word between balanced `%` signs. The first has already been consumed.
     fn fuzzy(&mut self) -> Token<'q> {
         let before = self.at;
         while self.peek_byte(0) == Some(b'%') && self.at - before < 2 {

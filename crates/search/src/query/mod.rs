@@ -1,4 +1,4 @@
-//! The query language: what `FT.SEARCH` and `FT.AGGREGATE` ask for.
+//! The query language of `FT.SEARCH` and `FT.AGGREGATE`.
 
 mod attributes;
 mod expansion;
@@ -21,16 +21,16 @@ use crate::expand::Pattern;
 use crate::fields::{Circle, Range};
 use crate::shape::{Relation, Shape};
 
-/// The deepest nesting. Parser and plan use the stack for each level.
+/// Maximum nesting depth. The parser and planner are recursive.
 const DEPTH_MAX: usize = 100;
 
-/// The most parts of a query: each takes memory, and a step for each document.
+/// Maximum number of query nodes. Each costs memory and work per document.
 const NODES_MAX: usize = 10_000;
 
-/// The most tags of a query. All of a field are looked up once and put together.
+/// Maximum number of tags in a query. Long tag lists are looked up once and merged.
 const TAGS_MAX: usize = 1_000_000;
 
-/// The most text of all shapes of a query. Each part that names a parameter reads it again.
+/// Maximum total size of a query's shapes. A parameter is parsed again at each use.
 const SHAPE_BYTES_MAX: usize = 2 << 20;
 
 /// A version of the query language.
@@ -57,12 +57,13 @@ impl Dialect {
     }
 }
 
-/// How far patterns such as `re*` go.
+/// Limits on the expansion of patterns such as `re*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatternLimits {
-    /// `MAXEXPANSIONS`: the most words or tags that one stands for. What fits beyond is left out.
+    /// `MAXEXPANSIONS`: maximum number of terms or tags per pattern. Further matches are ignored.
     pub words_max: usize,
-    /// `MINPREFIX`: a shorter one fits nothing, unless it has wildcards.
+    /// `MINPREFIX`: a shorter prefix, suffix or infix matches nothing. Wildcard patterns are
+    /// exempt.
     pub bytes_min: usize,
 }
 
@@ -72,46 +73,46 @@ impl Default for PatternLimits {
     }
 }
 
-/// What a query is read with.
+/// Options for parsing a query.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct QueryOptions<'a> {
     /// `DIALECT`
     pub dialect: Dialect,
     /// `PARAMS`: names and values.
     pub params: &'a [(&'a [u8], &'a [u8])],
-    /// `LANGUAGE`, of the stems.
+    /// `LANGUAGE`: selects the stemmer.
     pub language: Language,
-    /// `VERBATIM`: no stems.
+    /// `VERBATIM`: disables query expansion.
     pub verbatim: bool,
-    /// `NOSTOPWORDS`: words are looked for that are not indexed.
+    /// `NOSTOPWORDS`: keeps stop words in the query, although they are not indexed.
     pub with_stop_words: bool,
-    /// `INFIELDS`: the text fields in which words count. All, if there is none.
+    /// `INFIELDS`: the text fields to search. Empty means all.
     pub in_fields: &'a [&'a [u8]],
-    /// `SLOP`: how many words may stand between those of the query.
+    /// `SLOP`: maximum number of words between the query terms.
     pub slop: Option<u32>,
-    /// `INORDER`: whether they stand in the order of the query.
+    /// `INORDER`: whether terms must occur in query order.
     pub in_order: bool,
-    /// How far patterns go.
+    /// Pattern expansion limits.
     pub patterns: PatternLimits,
 }
 
-/// A query that has been read.
+/// A parsed query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Query {
-    /// Nothing, if it has only stop words.
+    /// `None` if the query has only stop words.
     pub(crate) root: Option<Node>,
     pub(crate) nearest: Option<Nearest>,
-    /// Where a part does not say how far its words may be from each other.
+    /// Default slop for nodes without a `$slop` attribute.
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
-    /// The language of its stems.
+    /// The stemming language.
     pub(crate) language: Language,
     pub(crate) patterns: PatternLimits,
     dialect: Dialect,
 }
 
 impl Query {
-    /// The names under which rows have distances.
+    /// The aliases of the vector distances that the query yields.
     pub fn distance_names(&self) -> Vec<Box<[u8]>> {
         let mut names = Vec::new();
         self.root.iter().for_each(|root| root.distance_names(&mut names));
@@ -119,12 +120,12 @@ impl Query {
         names
     }
 
-    /// Whether words or a vector say which documents fit better than others.
+    /// Whether text terms or a `KNN` rank the matches.
     pub(crate) fn is_ranked(&self) -> bool {
         self.nearest.is_some() || self.root.as_ref().is_some_and(Node::has_words)
     }
 
-    /// Each distance has a name of its own.
+    /// Checks that distance aliases are unique.
     fn check_distance_names(&self) -> Result<(), SearchError> {
         let mut names = self.distance_names();
         names.sort_unstable();
@@ -137,67 +138,67 @@ impl Query {
         }
     }
 
-    /// How many of the nearest vectors are wanted, if that is asked: parts of an index give as many each.
+    /// The k of a `KNN` query. Each shard returns up to k results.
     pub fn nearest_count(&self) -> Option<usize> {
         self.nearest.as_ref().map(|nearest| nearest.count)
     }
 
-    /// The name of the distance, and how many of the nearest vectors are wanted.
+    /// The distance alias and k of a `KNN` query.
     pub(crate) fn nearest(&self) -> Option<(&[u8], usize)> {
         self.nearest.as_ref().map(|nearest| (&*nearest.distance_as, nearest.count))
     }
 
-    /// Tags choose documents, and add nothing to their scores.
+    /// Makes tags filter without contributing to scores.
     pub(crate) fn mute_tags(&mut self) {
         self.root.iter_mut().for_each(Node::mute_tags);
     }
 
-    /// Documents have to fit this as well. Nothing fits a query of stop words, then as before.
+    /// Intersects the query with a filter. A query of only stop words still matches nothing.
     pub(crate) fn narrow(&mut self, kind: Kind) {
         let filter = Node::new(kind);
         self.root = match self.root.take() {
             None if self.nearest.is_none() => None,
             None | Some(Node { kind: Kind::All, .. }) => Some(filter),
-            // A part of its own, so that what is said of the others does not change.
+            // Use a new node so that the root's attributes are unaffected.
             Some(root) => Some(Node::new(Kind::And(vec![root, filter]))),
         };
     }
 }
 
-/// `=>[KNN …]`: the nearest vectors of the documents that fit.
+/// `=>[KNN …]`: the nearest neighbours among the matching documents.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Nearest {
     pub(crate) field: Box<[u8]>,
     pub(crate) count: usize,
     pub(crate) vector: Box<[u8]>,
-    /// The parameter that has the vector.
+    /// Name of the vector parameter.
     pub(crate) param: Box<[u8]>,
     pub(crate) candidates: Option<usize>,
-    /// The name of the field in which the reply has the distance.
+    /// The distance's field name in the reply.
     pub(crate) distance_as: Box<[u8]>,
 }
 
-/// A part of a query.
+/// A node of the query tree.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
     pub(crate) kind: Kind,
-    /// The text fields in which its words count, if not all.
+    /// Mask of the text fields to search. `None` means all.
     pub(crate) fields: Option<u128>,
     pub(crate) attributes: Attributes,
 }
 
-/// What a part of a query asks for.
+/// The type of a query node.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Kind {
     /// `*`
     All,
     /// A word in lower case.
     Word(Box<str>),
-    /// The same, or a word that stands for it.
+    /// A word or any of its expansions.
     Expanded(Box<Expansion>),
-    /// A word of which a part is known.
+    /// A prefix, suffix, infix, wildcard or fuzzy pattern.
     Pattern(Pattern),
-    /// `"one after the other"`
+    /// `"exact phrase"`
     Phrase(Vec<Node>),
     And(Vec<Node>),
     Or(Vec<Node>),
@@ -205,7 +206,7 @@ pub(crate) enum Kind {
     Optional(Box<Node>),
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
-    /// `[WITHIN $shape]` and its like.
+    /// A spatial predicate, such as `[WITHIN $shape]`.
     Shape(Box<ShapeFilter>),
     Tag(Box<[u8]>, Vec<TagValue>),
     Missing(Box<[u8]>),
@@ -213,19 +214,19 @@ pub(crate) enum Kind {
     Within(Within),
 }
 
-/// Documents whose vector is near another one.
+/// A vector range query.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Within {
     pub(crate) field: Box<[u8]>,
     pub(crate) radius: f64,
     pub(crate) vector: Box<[u8]>,
-    /// The parameter that has the vector.
+    /// Name of the vector parameter.
     pub(crate) param: Box<[u8]>,
     pub(crate) epsilon: Option<f64>,
     pub(crate) distance_as: Option<Box<[u8]>>,
 }
 
-/// Documents whose shape lies in some way to another one.
+/// A spatial predicate on a `GEOSHAPE` field.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ShapeFilter {
     pub(crate) field: Box<[u8]>,
@@ -247,7 +248,7 @@ pub(crate) struct Attributes {
     pub(crate) weight: Option<f64>,
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: Option<bool>,
-    /// Whether words that sound alike are wanted.
+    /// Whether to use phonetic matching.
     pub(crate) phonetic: Option<bool>,
 }
 
@@ -256,14 +257,14 @@ impl Node {
         Node { kind, fields: None, attributes: Attributes::default() }
     }
 
-    /// Both, where either may be nothing but stop words.
+    /// Intersection. An operand is `None` if it has only stop words.
     fn and(left: Option<Node>, right: Option<Node>) -> Option<Node> {
         let (left, right) = match (left, right) {
             (Some(left), Some(right)) => (left, right),
             (one, None) | (None, one) => return one,
         };
         Some(match left {
-            // What was said of the first parts counts for this one as well, as in Redis.
+            // As in Redis, the existing attributes also apply to the new operand.
             Node { kind: Kind::And(mut nodes), fields: None, attributes } => {
                 nodes.push(right);
                 Node { attributes, ..Node::new(Kind::And(nodes)) }
@@ -272,7 +273,7 @@ impl Node {
         })
     }
 
-    /// One or the other.
+    /// Union.
     fn or(left: Option<Node>, right: Option<Node>) -> Option<Node> {
         let (left, right) = match (left, right) {
             (Some(left), Some(right)) => (left, right),
@@ -324,7 +325,7 @@ impl Node {
         }
     }
 
-    /// Limits its words to these fields, those that have fields of their own to both.
+    /// Restricts the subtree to these fields, intersecting with existing restrictions.
     fn limit(&mut self, fields: u128) {
         self.fields = Some(self.fields.unwrap_or(u128::MAX) & fields);
         match &mut self.kind {

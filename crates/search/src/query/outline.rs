@@ -1,32 +1,33 @@
-//! The parts of a query, each of which can be asked by itself. `FT.PROFILE` shows what they find and cost.
+//! Splits a query into subqueries that can run on their own, so `FT.PROFILE` can report their
+//! matches and cost.
 
 use std::sync::Arc;
 
 use super::{Kind, Node, Query, TagValue};
 use crate::error::text;
 
-/// The most parts that are told. Each is a query to answer.
+/// Maximum number of subqueries reported. Each has to be executed.
 const PARTS_MAX: usize = 256;
 
-/// The most tags that name a part.
+/// Maximum number of tags in a subquery's label.
 const TAGS_MAX: usize = 8;
 
-/// A part of a query.
+/// A subtree of a query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Part<'q> {
-    /// How many parts it is inside of.
+    /// Nesting depth.
     pub depth: usize,
-    /// Its kind, in the words of Redis.
+    /// The iterator type, as Redis names it.
     pub kind: &'static str,
-    /// What it looks for, unless it has parts itself.
+    /// The search term of a leaf.
     pub term: Option<String>,
     whole: &'q Query,
-    /// `None` for all of the query.
+    /// `None` for the whole query.
     node: Option<&'q Node>,
 }
 
 impl Part<'_> {
-    /// A query for this part alone.
+    /// A standalone query for this subtree.
     pub fn query(&self) -> Arc<Query> {
         let Some(node) = self.node else { return self.whole.clone().into() };
         Query { root: Some(node.clone()), nearest: None, ..*self.whole }.into()
@@ -34,7 +35,7 @@ impl Part<'_> {
 }
 
 impl Query {
-    /// Its parts, each before those inside it. The first is all of it.
+    /// The subqueries in pre-order, starting with the whole query.
     pub fn parts(&self) -> Vec<Part<'_>> {
         let mut parts = Vec::new();
         if self.nearest.is_some() || self.root.is_none() {
@@ -57,7 +58,7 @@ impl Query {
     }
 }
 
-/// Kind, term and inner parts.
+/// Returns a node's type, term and children.
 fn describe(kind: &Kind) -> (&'static str, Option<String>, &[Node]) {
     let (kind, term) = match kind {
         Kind::All => return ("WILDCARD", None, &[]),

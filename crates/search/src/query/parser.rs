@@ -1,8 +1,9 @@
-//! Makes a query of tokens.
+//! Query parser.
 //!
-//! Dialect 2 and later: `|` binds least, then words beside each other, and a field, `-` and `~` belong to
-//! what follows directly, with patterns behind that. In dialect 1 words beside each other bind most, then `|`, then everything else
-//! that stands side by side; a field belongs to all alternatives, and `-` and `~` to the whole rest.
+//! From dialect 2 on, `|` has the lowest precedence, followed by implicit AND. A field, `-` or `~`
+//! applies to the next operand and any patterns directly after it. In dialect 1, adjacent words
+//! bind tightest, then `|`, then any other implicit AND. There a field applies to the whole union,
+//! and `-` and `~` to the rest of the expression.
 
 use std::collections::BTreeSet;
 
@@ -14,30 +15,30 @@ use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::text::{Words, normalize};
 
-/// Reads one query.
+/// A recursive descent parser for one query.
 pub(super) struct Parser<'q> {
     pub(super) definition: &'q Definition,
     pub(super) options: &'q QueryOptions<'q>,
     pub(super) lexer: Lexer<'q>,
     next: Option<(Token<'q>, usize)>,
-    /// Where the last token began, and the last text: what an error names.
+    /// Offset of the last token and the last text seen, for error messages.
     last: usize,
     near: &'q [u8],
     depth: usize,
     nodes: usize,
     pub(super) tags: usize,
     pub(super) shape_bytes: usize,
-    /// Whether the last part ended with attributes.
+    /// Whether the last operand ended with attributes.
     has_attributes: bool,
-    /// Whether the words that are read belong to a field. From dialect 2 on no other field may stand there.
+    /// Whether the parser is inside a field modifier. From dialect 2 on, these cannot be nested.
     is_in_field: bool,
 }
 
 impl Query {
-    /// Reads a query for an index.
+    /// Parses a query against an index definition.
     ///
     /// # Errors
-    /// When it is not written as the language wants it. The text names the place.
+    /// If the query is invalid. Syntax errors include the offset.
     pub fn parse(
         query: &[u8],
         definition: &Definition,
@@ -112,12 +113,12 @@ impl<'q> Parser<'q> {
         Err(self.unexpected())
     }
 
-    /// The next token does not belong here.
+    /// Returns a syntax error for the next token.
     pub(super) fn unexpected(&mut self) -> SearchError {
         if let Token::Sign(b'%' | b'"' | b'$') = self.take()
             && self.peek() != Token::End
         {
-            // The word behind it says more.
+            // The following word gives better context.
             self.take();
         }
         self.error_at(self.last)
@@ -127,12 +128,12 @@ impl<'q> Parser<'q> {
         SearchError::syntax(offset, self.near)
     }
 
-    /// Text that was read without the lexer's help.
+    /// Sets the error context for text read without the lexer.
     pub(super) fn note(&mut self, offset: usize, near: &'q [u8]) {
         (self.last, self.near) = (offset, near);
     }
 
-    /// Counts a part of the query.
+    /// Counts a node against the limit.
     pub(super) fn count(&mut self) -> Result<(), SearchError> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
@@ -147,7 +148,7 @@ impl<'q> Parser<'q> {
         self.options.dialect == Dialect::One
     }
 
-    /// All up to a closing sign or the end.
+    /// Parses up to a closing delimiter or the end.
     fn expression(&mut self) -> Result<Option<Node>, SearchError> {
         self.depth += 1;
         if self.depth > super::DEPTH_MAX {
@@ -155,7 +156,7 @@ impl<'q> Parser<'q> {
         }
         let may_be_all = self.depth == 1 || !self.is_first_dialect();
         let node = if may_be_all && self.peek() == Token::Sign(b'*') {
-            // It stands alone: beside other parts it would say nothing.
+            // `*` must appear alone: it would be redundant next to other operands.
             self.take();
             Some(Node::new(Kind::All))
         } else if self.is_first_dialect() {
@@ -172,7 +173,7 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Dialect 2: parts beside each other.
+    /// Dialect 2: implicit AND.
     fn sequence(&mut self) -> Result<Option<Node>, SearchError> {
         let mut node = self.unit()?;
         while self.unit_follows() {
@@ -181,7 +182,8 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Dialect 1: alternatives beside each other. What `-` or `~` refers to ends before the next of these.
+    /// Dialect 1: implicit AND of unions. The operand of `-` or `~` can end at the next such
+    /// operator.
     fn sequence_of_unions(&mut self, behind: Option<u8>) -> Result<Option<Node>, SearchError> {
         let mut node = self.union()?;
         while self.unit_follows() {
@@ -198,7 +200,7 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Dialect 1: alternatives.
+    /// Dialect 1: a union.
     fn union(&mut self) -> Result<Option<Node>, SearchError> {
         let mut node = self.unit()?;
         while self.peek() == Token::Sign(b'|') {
@@ -220,7 +222,7 @@ impl<'q> Parser<'q> {
         )
     }
 
-    /// A part with all that belongs to it.
+    /// Parses an operand with its modifiers and attributes.
     fn unit(&mut self) -> Result<Option<Node>, SearchError> {
         self.count()?;
         let mut node = match self.peek() {
@@ -272,7 +274,8 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Dialect 2: what a sign or a field belongs to. Patterns behind it are part of that, as in Redis.
+    /// Dialect 2: the operand of `-`, `~` or a field. As in Redis, it includes any patterns that
+    /// follow.
     fn unit_with_patterns(&mut self) -> Result<Option<Node>, SearchError> {
         let mut node = self.unit()?;
         while !self.has_attributes
@@ -283,7 +286,7 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// `-` or `~` and what it refers to.
+    /// Parses `-` or `~` and its operand.
     fn modified(&mut self, sign: u8) -> Result<Option<Node>, SearchError> {
         self.take();
         self.depth += 1;
@@ -300,7 +303,7 @@ impl<'q> Parser<'q> {
         Ok(node.map(|node| Node::new(kind(node.into()))))
     }
 
-    /// `@name`, perhaps more of them, and what is asked of them.
+    /// Parses one or more field names and their predicate.
     fn field(&mut self) -> Result<Option<Node>, SearchError> {
         let mut names = Vec::new();
         let Token::Field(first) = self.take() else { return Err(self.unexpected()) };
@@ -344,7 +347,7 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// Refuses to look for the empty text where none of these fields keeps it.
+    /// Rejects a search for the empty string unless one of the fields has `INDEXEMPTY`.
     pub(super) fn check_empty(&self, names: &[&[u8]]) -> Result<(), SearchError> {
         let mut fields = names.iter().map(|name| self.definition.field(name));
         if fields.any(|field| field.is_none_or(|at| self.definition.fields[at].index_empty)) {
@@ -376,7 +379,7 @@ impl<'q> Parser<'q> {
         )))
     }
 
-    /// A word, in dialect 1 with those behind it.
+    /// Parses a word, or in dialect 1 a run of words.
     fn words(&mut self) -> Result<Option<Node>, SearchError> {
         let mut node = None;
         while let Token::Word(word) = self.peek() {
@@ -388,7 +391,7 @@ impl<'q> Parser<'q> {
                     self.chinese_word(value)?
                 }
                 Text::Word(_) => self.word(&self.lower(word)?),
-                // A parameter is one word, whatever signs it has.
+                // A parameter is a single term, even if it contains separators.
                 Text::Param(_) => Some(Node::new(Kind::Word(self.lower(word)?.into()))),
             };
             node = Node::and(node, one);
@@ -399,7 +402,7 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Its characters in a row, or those of a word that means the same.
+    /// Matches a word or any of its synonyms as a phrase of characters.
     fn chinese_word(&mut self, word: &[u8]) -> Result<Option<Node>, SearchError> {
         let mut node = self.phrase(word)?;
         let groups = self.definition.synonyms.groups(&self.lower(Text::Word(word))?);
@@ -415,7 +418,7 @@ impl<'q> Parser<'q> {
     /// A word, unless it is a stop word.
     fn word(&self, word: &str) -> Option<Node> {
         let is_stop = !self.options.with_stop_words && self.definition.stop_words.contains(word);
-        // A single backslash is nothing.
+        // A lone backslash unescapes to an empty word.
         (!is_stop && !word.is_empty()).then(|| Node::new(Kind::Word(word.into())))
     }
 
@@ -424,13 +427,13 @@ impl<'q> Parser<'q> {
         let (mut words, mut nodes) = (Words::of(&quoted, self.options.language), Vec::new());
         while let Some(word) = words.next() {
             self.count()?;
-            // Stop words have no positions: the words around them stand side by side.
+            // Stop words have no positions, so their neighbours are adjacent.
             if !self.definition.stop_words.contains(word) {
                 nodes.push(Node::new(Kind::Word(word.into())));
             }
         }
         if quoted.trim().is_empty() {
-            // Documents have the empty text where the field says so.
+            // Fields with `INDEXEMPTY` index the empty string as a term.
             nodes.push(Node::new(Kind::Word("".into())));
         }
         Ok((!nodes.is_empty()).then(|| Node::new(Kind::Phrase(nodes))))
@@ -438,7 +441,7 @@ impl<'q> Parser<'q> {
 
     // --- helpers
 
-    /// A text with parameters put in.
+    /// Resolves a literal or parameter.
     pub(super) fn value(&self, text: Text<'q>) -> Result<&'q [u8], SearchError> {
         match text {
             Text::Word(word) => Ok(word),
@@ -463,7 +466,7 @@ impl<'q> Parser<'q> {
         self.lexer.query[self.lexer.at..].trim_ascii_start().starts_with(b"[")
     }
 
-    /// `=>[KNN …]`, if it is there.
+    /// Parses an optional `=>[KNN …]`.
     fn nearest(&mut self, is_filtered: bool) -> Result<Option<Nearest>, SearchError> {
         if self.peek() != Token::Arrow || !self.nearest_follows() || self.is_first_dialect() {
             return Ok(None);
@@ -473,7 +476,7 @@ impl<'q> Parser<'q> {
     }
 }
 
-/// The bits of the text fields with these names. Others have no words.
+/// The mask of the named text fields. Other fields are ignored.
 fn text_fields(definition: &Definition, names: &[&[u8]]) -> u128 {
     let bit = |name: &&[u8]| match &definition.fields[definition.field(name)?].kind {
         FieldKind::Text(options) => Some(1 << options.bit),
@@ -482,7 +485,7 @@ fn text_fields(definition: &Definition, names: &[&[u8]]) -> u128 {
     names.iter().filter_map(bit).fold(0, |all, bit: u128| all | bit)
 }
 
-/// A name without its backslashes.
+/// Removes backslash escapes.
 pub(super) fn unescape(name: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(name.len());
     let mut bytes = name.iter();

@@ -1,4 +1,4 @@
-//! The query language against what Redis Stack answers.
+//! Query parsing, checked against Redis Stack's replies.
 
 use super::*;
 use crate::definition::Definition;
@@ -67,7 +67,7 @@ fn a_vector_has_the_length_of_the_field() {
     );
 }
 
-/// Answers of Redis Stack. The first field has no graph, the second one has.
+/// Expected replies are from Redis Stack. The first field is `FLAT`, the second `HNSW`.
 #[test]
 fn options_of_vector_searches_are_checked() {
     let words = "SCHEMA f VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 h VECTOR HNSW 6 TYPE FLOAT32 \
@@ -132,7 +132,7 @@ fn options_of_vector_searches_are_checked() {
 #[test]
 fn no_query_takes_stack_or_memory_without_end() {
     for (part, close) in [("(", ")"), ("-", ""), ("@t:(", ")"), ("~", "")] {
-        // The second dialect has no field within a field.
+        // Dialect 2 does not allow nested fields.
         for dialect in 1..=if part.starts_with('@') { 1 } else { 2 } {
             let query = part.repeat(100_000) + "a" + &close.repeat(100_000);
             assert_eq!(explain(dialect, &query), "(error) Query is nested too deeply", "{part}");

@@ -1,4 +1,4 @@
-//! What stands between brackets and braces behind a field's name.
+//! Parses field predicates in brackets and braces.
 
 use super::lexer::Token;
 use super::parser::Parser;
@@ -11,10 +11,10 @@ use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX};
 use crate::shape::{Relation, Shape, Surface};
 use crate::text::is_separator;
 
-/// What a parameter is called.
+/// A parameter name.
 type Name = Box<[u8]>;
 
-/// A part of what stands between brackets, and where.
+/// An item inside brackets, and its offset.
 type Item<'q> = (&'q [u8], usize);
 
 impl<'q> Parser<'q> {
@@ -59,7 +59,7 @@ impl<'q> Parser<'q> {
                 let unit = unit.ok_or(SearchError::new("Invalid GeoFilter unit"))?;
                 Ok(Node::new(Kind::Geo(name, Circle::new((longitude, latitude), radius, unit)?)))
             }
-            // One too many, or the bracket came too early.
+            // Too many or too few items.
             [.., _, _, _, _] => Err(self.error_with(items[4])),
             _ => {
                 let near = items.last().map_or(&b""[..], |item| item.0);
@@ -68,7 +68,7 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// The shape in a parameter. A query for a field of another type finds nothing.
+    /// Parses a shape parameter. A field of another type matches nothing.
     fn shape(
         &mut self,
         field: Name,
@@ -94,7 +94,7 @@ impl<'q> Parser<'q> {
         Ok(Node::new(Kind::Shape(filter.into())))
     }
 
-    /// `@name==5` and its like.
+    /// Parses a comparison such as `@name==5`.
     pub(super) fn comparison(&mut self, name: &[u8], operator: &[u8]) -> Result<Node, SearchError> {
         let rest = &self.lexer.query[self.lexer.at..];
         let start = self.lexer.at + rest.len() - rest.trim_ascii_start().len();
@@ -115,7 +115,7 @@ impl<'q> Parser<'q> {
         Ok(if operator == b"!=" { Node::new(Kind::Not(node.into())) } else { node })
     }
 
-    /// What stands before the closing bracket, in parts.
+    /// Splits the text up to the closing bracket into items.
     pub(super) fn items(&mut self) -> Result<Vec<Item<'q>>, SearchError> {
         let (start, query) = (self.lexer.at, self.lexer.query);
         let Some(len) = query[start..].iter().position(|&byte| byte == b']') else {
@@ -125,9 +125,9 @@ impl<'q> Parser<'q> {
         let is_gap = |byte: &u8| byte.is_ascii_whitespace() || *byte == b',';
         let (mut at, mut items) = (start, Vec::new());
         for item in query[start..start + len].split(is_gap) {
-            // A plus that stands alone says nothing.
+            // Ignore a lone plus sign.
             if !matches!(item, b"" | b"+") {
-                // Nothing between brackets has more parts than this.
+                // No valid bracket expression has more items.
                 if items.len() >= 16 {
                     return Err(self.error_with((item, at)));
                 }
@@ -173,7 +173,7 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// An end of a range, and whether it belongs to it.
+    /// Parses a range bound and whether it is inclusive.
     fn limit(&mut self, (item, at): Item<'q>) -> Result<(f64, bool), SearchError> {
         match item.strip_prefix(b"(") {
             Some(rest) => Ok((self.number((rest, at + 1))?, false)),
@@ -181,7 +181,7 @@ impl<'q> Parser<'q> {
         }
     }
 
-    /// A parameter and the vector that it has, which has the length of those of the field.
+    /// Returns a vector parameter's name and value, after checking its size against the field.
     pub(super) fn vector(
         &mut self,
         field: &[u8],
@@ -201,7 +201,7 @@ impl<'q> Parser<'q> {
         Ok((param.into(), vector.into()))
     }
 
-    /// The options of a vector field. A query for another field finds nothing.
+    /// The options of a vector field. A field of another type matches nothing.
     pub(super) fn vector_options(&self, field: &[u8]) -> Option<&'q VectorOptions> {
         match &self.definition.fields[self.definition.field(field)?].kind {
             FieldKind::Vector(options) => Some(options),
@@ -211,8 +211,8 @@ impl<'q> Parser<'q> {
 
     /// `{one | another}`
     ///
-    /// Redis wants a backslash before most signs in a tag, and drops some that have none. Here a sign stands
-    /// for itself, unless it means something.
+    /// Redis requires escaping most punctuation in tags and drops some unescaped characters. Here
+    /// punctuation is literal unless it is part of the syntax.
     pub(super) fn tags(&mut self, name: &[u8]) -> Result<Node, SearchError> {
         self.take();
         let mut values = Vec::new();
@@ -226,7 +226,7 @@ impl<'q> Parser<'q> {
             let tag = self.tag()?;
             match &tag {
                 TagValue::Pattern(_) => self.count()?,
-                // A parameter may be what somebody has typed: it finds nothing then.
+                // A parameter may be end-user input, so an empty one is not an error.
                 TagValue::Tag(tag) if tag.is_empty() && !is_param => self.check_empty(&[name])?,
                 TagValue::Tag(_) => {}
             }
@@ -274,7 +274,8 @@ impl<'q> Parser<'q> {
         Ok(starred(tag, star_before, star_behind))
     }
 
-    /// A tag up to its end, with single spaces, and whether a star follows. Each of its words can be a parameter.
+    /// Reads an unquoted tag, collapsing whitespace. Also returns whether a star follows. Each word
+    /// can be a parameter.
     fn plain_tag(&mut self, has_params: bool) -> Result<(Vec<u8>, bool), SearchError> {
         let (mut tag, mut word_begins_at) = (Vec::new(), self.lexer.at);
         while let Some(byte) = self.lexer.peek_byte(0) {
@@ -287,7 +288,8 @@ impl<'q> Parser<'q> {
                     self.lexer.at += 1;
                     let name = self.lexer.word();
                     let value = self.param(name)?;
-                    // More does not count, however often a query names a long one.
+                    // Tags are truncated anyway. This bounds memory when a long parameter is
+                    // repeated.
                     if tag.len() < TAG_BYTES_MAX {
                         tag.extend_from_slice(value);
                     }
@@ -325,7 +327,7 @@ impl<'q> Parser<'q> {
     }
 }
 
-/// Before other bytes a backslash stands for itself in a tag, as in `C:\temp`.
+/// Before any other byte, a backslash in a tag is literal, as in `C:\temp`.
 fn can_be_escaped(byte: u8) -> bool {
     byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
 }
@@ -338,7 +340,7 @@ fn unescape_tag(tag: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A tag, or the pattern that stars make of it.
+/// Builds a tag, or a pattern if it has a leading or trailing star.
 fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
     let tag = tag.into();
     match (star_before, star_behind) {
@@ -349,7 +351,7 @@ fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
     }
 }
 
-/// A parameter of this name has this value.
+/// The error for a non-numeric parameter value.
 pub(super) fn not_a_number(value: &[u8], name: &[u8]) -> SearchError {
     SearchError::new(format!(
         "Invalid numeric value ({}) for parameter `{}`",
@@ -362,7 +364,7 @@ pub(super) fn vector_error(why: impl AsRef<str>) -> SearchError {
     SearchError::new(format!("Error parsing vector similarity query: {}", why.as_ref()))
 }
 
-/// An option of a vector search that is not one, or has no sense there.
+/// The error for an unknown or inapplicable vector search option.
 pub(super) fn option_error(why: &str) -> SearchError {
     SearchError::new(format!("Error parsing vector similarity parameters: {why}"))
 }

@@ -1,4 +1,4 @@
-//! The arguments of `FT.ADD`, which clients from before `HSET` fed indexes still send.
+//! Arguments of the legacy `FT.ADD`, still sent by clients that predate indexing through `HSET`.
 
 use crate::arguments::{Arguments, parse};
 use crate::definition::{Definition, Language};
@@ -11,11 +11,11 @@ use crate::index::Filter;
 pub struct AddRequest<'a> {
     /// `REPLACE`: the document may exist.
     pub replaces: bool,
-    /// `PARTIAL`: its other fields stay.
+    /// `PARTIAL`: keeps the other fields.
     pub is_partial: bool,
-    /// `NOCREATE`: it has to exist.
+    /// `NOCREATE`: the document must exist.
     pub must_exist: bool,
-    /// Fields and values, with those for its score, language and payload.
+    /// Field-value pairs, including score, language and payload.
     pub fields: Vec<(&'a [u8], &'a [u8])>,
     /// `IF`
     condition: Option<&'a [u8]>,
@@ -27,10 +27,10 @@ impl<'a> AddRequest<'a> {
         self.condition.is_some()
     }
 
-    /// Reads what stands behind the key: the score, options and fields.
+    /// Parses the arguments after the key: score, options and fields.
     ///
     /// # Errors
-    /// When an argument is unknown, missing or unfit.
+    /// If an argument is unknown, missing or invalid.
     pub fn parse(
         arguments: &'a [&'a [u8]],
         definition: &'a Definition,
@@ -49,7 +49,7 @@ impl<'a> AddRequest<'a> {
                 b"REPLACE" => request.replaces = true,
                 b"PARTIAL" => request.is_partial = true,
                 b"NOCREATE" => request.must_exist = true,
-                // An index has no documents of its own.
+                // Ignored: an index cannot hold a document without a key.
                 b"NOSAVE" => {}
                 b"LANGUAGE" => language = Some(rest.value("LANGUAGE")?),
                 b"PAYLOAD" => payload = Some(rest.value("PAYLOAD")?),
@@ -77,10 +77,11 @@ impl<'a> AddRequest<'a> {
         Ok(request)
     }
 
-    /// Whether a document that exists may be replaced. It may not if it lacks a value that `IF` needs.
+    /// Whether `IF` allows replacing an existing document. False if a value that it needs is
+    /// missing.
     ///
     /// # Errors
-    /// When the condition is no expression over fields of the index, or a value does not fit it.
+    /// If the condition is not a valid expression over schema fields, or fails to evaluate.
     pub fn allows(
         &self,
         definition: &Definition,

@@ -14,32 +14,32 @@ use crate::run::Run;
 /// An `FT.AGGREGATE`.
 #[derive(Debug)]
 pub struct AggregateRequest {
-    /// What is looked for.
+    /// The parsed query.
     pub query: Arc<Query>,
-    /// What both commands have.
+    /// Options shared with `FT.SEARCH`.
     pub options: RequestOptions,
-    /// `WITHCURSOR`: the reply comes in parts.
+    /// `WITHCURSOR`: returns the results in batches.
     pub cursor: Option<CursorOptions>,
-    /// The steps, which take the documents that fit.
+    /// The pipeline that processes the matches.
     pub aggregation: Aggregation,
 }
 
 /// `WITHCURSOR`
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CursorOptions {
-    /// `COUNT`: rows of a part.
+    /// `COUNT`: rows per batch.
     pub count: Option<usize>,
-    /// `MAXIDLE`: how long it is kept for a client that asks for nothing, in milliseconds.
+    /// `MAXIDLE`: idle timeout in milliseconds.
     pub max_idle_ms: Option<u64>,
 }
 
 impl AggregateRequest {
-    /// Reads what stands behind the index's name: the query, options and steps.
+    /// Parses the arguments after the index name: query, options and steps.
     ///
-    /// The seed keeps clients from slowing groups down with chosen values.
+    /// The seed protects `GROUPBY` against hash flooding.
     ///
     /// # Errors
-    /// When an argument is unknown, missing or unfit, or the query is not written well.
+    /// If an argument is unknown, missing or invalid, or the query is malformed.
     pub fn parse(
         arguments: &[&[u8]],
         definition: &Definition,
@@ -53,7 +53,8 @@ impl AggregateRequest {
         let (mut steps, mut has_loaded) = (Vec::new(), false);
         while let Some(word) = rest.peek() {
             if let Some(step) = next_step(&mut rest) {
-                // Redis reads what only the query needs before the first of these.
+                // Redis accepts query options only before the first step other than `LIMIT` or
+                // `SORTBY`.
                 has_loaded |= !["LIMIT", "SORTBY"].iter().any(|one| is(word, one));
                 steps.extend_from_slice(step);
             } else if rest.has("WITHCURSOR") {
@@ -77,7 +78,7 @@ impl AggregateRequest {
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }
 
-    /// Begins to look for documents.
+    /// Starts the query.
     pub fn run(&self, index: &Index) -> Run {
         let sources = self.aggregation.sources();
         let names: Vec<&[u8]> = sources.iter().map(|source| &*source.field).collect();

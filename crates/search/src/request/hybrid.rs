@@ -1,4 +1,4 @@
-//! The arguments of `FT.HYBRID`: two searches, how their orders become one, and steps for the rows.
+//! Arguments of `FT.HYBRID`: two searches, a fusion method and a pipeline.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::fusion::Fusion;
 use crate::query::{Dialect, Kind, Nearest, Query, Within};
 use crate::value::Value;
 
-/// Nearest vectors that are looked for, and rows of the reply, unless the query says something else.
+/// Default for both `K` and the number of returned rows.
 const COUNT: usize = 10;
 
 const SCORE: &[u8] = b"__score";
@@ -23,34 +23,34 @@ const DISTANCE: &[u8] = b"__vector_distance";
 /// An `FT.HYBRID`.
 #[derive(Debug)]
 pub struct HybridRequest {
-    /// `SEARCH`: documents by their scores.
+    /// `SEARCH`: the text search, ranked by score.
     pub text: SearchRequest,
-    /// `VSIM`: documents, sorted by their distances.
+    /// `VSIM`: the vector search, ranked by distance.
     pub vector: SearchRequest,
-    /// The steps that the documents of both go through, in their one order.
+    /// The pipeline applied to the fused ranking.
     pub steps: AggregateRequest,
-    /// The most rows of the reply.
+    /// Maximum number of returned rows.
     pub rows_max: usize,
     fusion: Fusion,
     metric: Metric,
-    /// What rows call the scores of the text, of the vector, and of both.
+    /// Aliases of the text, vector and fused scores.
     score_names: [Option<Box<[u8]>>; 3],
 }
 
-/// A document that one of the searches has found.
+/// A result of either search.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Candidate {
-    /// Its key.
+    /// The document's key.
     pub key: Box<[u8]>,
-    /// The higher, the better.
+    /// Higher is better.
     pub score: f64,
-    /// What it has for each source of the steps.
+    /// One value per input column of the pipeline.
     pub values: Vec<Value>,
     /// `LOAD *`: all its fields.
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What stands behind `VSIM`.
+/// The arguments after `VSIM`.
 #[derive(Default)]
 struct Similar<'a> {
     field: &'a [u8],
@@ -63,7 +63,7 @@ struct Similar<'a> {
     score_as: Option<&'a [u8]>,
 }
 
-/// What stands behind both searches.
+/// The arguments after both searches.
 #[derive(Default)]
 struct Tail<'a> {
     fusion: Fusion,
@@ -75,10 +75,10 @@ struct Tail<'a> {
 }
 
 impl HybridRequest {
-    /// Reads what stands behind the index's name. The seed is that of [`AggregateRequest::parse`].
+    /// Parses the arguments after the index name. `seed` is as for [`AggregateRequest::parse`].
     ///
     /// # Errors
-    /// When an argument is unknown, missing or unfit, or a query is not written well.
+    /// If an argument is unknown, missing or invalid, or a query is malformed.
     pub fn parse(
         arguments: &[&[u8]],
         definition: &Definition,
@@ -86,7 +86,7 @@ impl HybridRequest {
         seed: u64,
     ) -> Result<HybridRequest, SearchError> {
         let mut rest = Arguments::new(arguments);
-        // The first dialect has no parameters.
+        // Dialect 1 has no parameters.
         let settings = Settings { dialect: settings.dialect.max(Dialect::Two), ..*settings };
         let mut reader = Reader::new(definition, &settings);
         let (written, text_as) = read_search(&mut rest, &mut reader)?;
@@ -118,12 +118,12 @@ impl HybridRequest {
         })
     }
 
-    /// The score of a document whose vector is so far away.
+    /// Converts a vector distance to a score.
     pub fn nearness(&self, distance: f64) -> f64 {
         self.metric.nearness(distance)
     }
 
-    /// Keeps the best of what the text search and the vector search have found, also on several nodes.
+    /// Keeps the top candidates of each search, which may come from several nodes.
     pub fn keep_best(&self, found: &mut [Vec<Candidate>; 2]) {
         for (found, request) in found.iter_mut().zip([&self.text, &self.vector]) {
             found.sort_by(|one, other| other.score.total_cmp(&one.score));
@@ -131,7 +131,8 @@ impl HybridRequest {
         }
     }
 
-    /// Makes one order of the [best](HybridRequest::keep_best) of both. Values get the scores.
+    /// Fuses the [top candidates](HybridRequest::keep_best) of both searches and fills in their
+    /// score columns.
     pub fn fuse(&self, found: [Vec<Candidate>; 2]) -> Vec<Candidate> {
         let sources = self.steps.aggregation.sources();
         let set = |values: &mut [Value], name: Option<&[u8]>, score: Value| {
@@ -172,7 +173,7 @@ fn read_search<'a>(
     rest: &mut Arguments<'a>,
     reader: &mut Reader<'a>,
 ) -> Result<(&'a [u8], Option<&'a [u8]>), SearchError> {
-    // Redis may be told that there are two searches.
+    // Redis accepts an optional count of the searches.
     rest.has("2");
     if !rest.has("SEARCH") {
         return Err(SearchError::new("SEARCH keyword is required"));
@@ -189,7 +190,7 @@ fn read_search<'a>(
     Ok((written, score_as))
 }
 
-/// The values that rows have without being asked. Who loads something names key and score himself.
+/// The implicit columns. With `LOAD`, the key and score must be requested explicitly.
 fn given_names<'a>(
     score_names: [Option<&'a [u8]>; 3],
     has_load: bool,
@@ -209,7 +210,7 @@ fn given_names<'a>(
     Ok(names)
 }
 
-/// A query that leaves distances to `VSIM`.
+/// Parses a query and rejects vector expressions, which belong in `VSIM`.
 fn plain_query(
     reader: &Reader<'_>,
     written: &[u8],
@@ -221,7 +222,7 @@ fn plain_query(
     Ok((query, options))
 }
 
-/// A search for so many keys.
+/// A search that returns up to `count` keys.
 fn search(query: Query, options: RequestOptions, count: usize) -> SearchRequest {
     SearchRequest {
         takes_first: false,
@@ -266,7 +267,7 @@ impl<'a> Similar<'a> {
             match (method, word.to_ascii_uppercase().as_slice()) {
                 ("KNN", b"K") => self.count = Some(list.positive("K")?),
                 ("KNN", b"EF_RUNTIME") => self.candidates = Some(list.positive("EF_RUNTIME")?),
-                // Each master gives as many as are wanted of all.
+                // Ignored: each master returns the full K.
                 ("KNN", b"SHARD_K_RATIO") => drop(list.positive::<f64>("SHARD_K_RATIO")?),
                 ("RANGE", b"RADIUS") => self.radius = Some(list.number("RADIUS")?),
                 ("RANGE", b"EPSILON") => self.epsilon = Some(list.positive("EPSILON")?),
@@ -284,7 +285,7 @@ impl<'a> Similar<'a> {
         }
     }
 
-    /// The search for at most so many documents, and how their distances are measured.
+    /// Builds the vector search for up to `window` documents. Also returns the field's metric.
     fn request(
         &self,
         reader: &Reader<'a>,
@@ -321,7 +322,7 @@ impl<'a> Similar<'a> {
         Ok((SearchRequest { sort_by, ..search(query, options, count) }, metric))
     }
 
-    /// The vector: in a parameter, or as it stands there.
+    /// The query vector, from a parameter or inline.
     fn vector(&self, reader: &Reader<'a>, field: &VectorOptions) -> Result<&'a [u8], SearchError> {
         let name = self.vector.strip_prefix(b"$");
         let value = name.and_then(|name| reader.param(name));
@@ -340,7 +341,8 @@ impl<'a> Similar<'a> {
     }
 }
 
-/// `query`, or `count query [POLICY name] [BATCH_SIZE rows]`. How documents are filtered is decided by their numbers.
+/// `query`, or `count query [POLICY name] [BATCH_SIZE rows]`. The options are ignored: the strategy
+/// is chosen from the match count.
 fn read_filter<'a>(rest: &mut Arguments<'a>) -> Result<&'a [u8], SearchError> {
     if rest.peek().and_then(parse::<usize>).is_none() {
         return rest.value("FILTER");
@@ -357,12 +359,12 @@ fn read_filter<'a>(rest: &mut Arguments<'a>) -> Result<&'a [u8], SearchError> {
 }
 
 impl<'a> Tail<'a> {
-    /// Reads the next option or step, if it is one of these.
+    /// Parses the next option or step. Returns whether it was recognized.
     fn read(&mut self, rest: &mut Arguments<'a>) -> Result<bool, SearchError> {
         if let Some(step) = next_step(rest) {
             let has = |word: &[u8]| step[0].eq_ignore_ascii_case(word);
             self.has_load |= has(b"LOAD");
-            // A sorted answer has its own limit.
+            // `SORTBY` has its own limit.
             self.has_limit |= has(b"LIMIT") || has(b"SORTBY");
             self.steps.extend_from_slice(step);
         } else if rest.has("COMBINE") {
@@ -372,7 +374,7 @@ impl<'a> Tail<'a> {
         } else if rest.has("WITHCURSOR") {
             self.cursor = Some(read_cursor(rest)?);
         } else {
-            // Any order will do then, so the best may come first.
+            // `NOSORT` allows any order, including the ranked one.
             return Ok(rest.has("NOSORT"));
         }
         Ok(true)

@@ -1,26 +1,26 @@
-//! From the arguments of `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID` to rows.
+//! Parses and executes `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID` requests.
 //!
-//! A caller parses the arguments behind the index's name, the query first:
+//! The caller passes the arguments after the index name, starting with the query:
 //!
 //! ```text
 //! let request = SearchRequest::parse(&arguments, index.definition(), &settings)?;
 //! let (mut run, mut hits) = (request.run(&index), request.hits());
 //! while run.step(&index, budget, &mut batch) {
-//!     // Values whose `run.columns()` say `Column::Load` come from the documents.
+//!     // Fill in the `Column::Load` entries of `run.columns()` from the documents.
 //!     hits.add(&mut batch);
 //! }
 //! hits.add(&mut batch);
 //! let (total, rows) = (hits.total(), hits.finish());
 //! ```
 //!
-//! - `request.options.in_keys` are keys: the caller looks their documents up and calls [`Run::only`].
-//! - Rows have values for [`SearchRequest::columns`]: what they are sorted by, then distances.
-//! - Fields of the reply are read from the documents, when the index is free again: those that
-//!   [`SearchRequest::returned`] names, or all. A [`Marker`](crate::Marker), made while the index is held, shows
-//!   them as `HIGHLIGHT` and `SUMMARIZE` want it.
+//! - The caller resolves `request.options.in_keys` to documents and calls [`Run::only`].
+//! - Rows have values for [`SearchRequest::columns`]: the sort key, then the distances.
+//! - Returned fields ([`SearchRequest::returned`], or all) are read from the documents after the
+//!   index lock is released. A [`Highlighter`](crate::Highlighter), created under the lock, applies
+//!   `HIGHLIGHT` and `SUMMARIZE`.
 //!
-//! [`AggregateRequest`] works alike: its [`Aggregation`] takes the batches and gives the rows, as
-//! [`Aggregation::sources`] and [`Aggregation::finish`] say.
+//! [`AggregateRequest`] is similar: its [`Aggregation`] consumes the batches and produces the rows.
+//! See [`Aggregation::sources`] and [`Aggregation::finish`].
 //!
 //! [`Run::only`]: crate::Run::only
 //! [`Aggregation`]: crate::Aggregation

@@ -8,28 +8,28 @@ use crate::error::{SearchError, text};
 use crate::plan::Scorer;
 use crate::query::{Dialect, PatternLimits, Query, QueryOptions};
 
-/// The most parameters: each that a query names is looked for among all.
+/// Maximum number of parameters. Each lookup is a linear scan.
 const PARAMS_MAX: usize = 10_000;
 
-/// What requests are read with that say nothing else.
+/// Defaults and limits for requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     /// `DEFAULT_DIALECT`
     pub dialect: Dialect,
     /// `DEFAULT_SCORER`
     pub scorer: Scorer,
-    /// `MAXSEARCHRESULTS`: the most rows of an `FT.SEARCH`, and the highest offset.
+    /// `MAXSEARCHRESULTS`: maximum row count and offset of `FT.SEARCH`.
     pub search_rows_max: usize,
-    /// `MAXAGGREGATERESULTS`: the most rows of an `FT.AGGREGATE`, if there is a limit.
+    /// `MAXAGGREGATERESULTS`: maximum row count of `FT.AGGREGATE`, if limited.
     pub aggregate_rows_max: Option<usize>,
-    /// How far patterns go.
+    /// Pattern expansion limits.
     pub patterns: PatternLimits,
-    /// Whether the client can take values of any type, as `FORMAT EXPAND` gives them.
+    /// Whether the client supports the typed values of `FORMAT EXPAND` (RESP3).
     pub can_expand: bool,
 }
 
 impl Default for Settings {
-    /// Those of Redis Stack 7.4.
+    /// The defaults of Redis Stack 7.4.
     fn default() -> Settings {
         Settings {
             dialect: Dialect::One,
@@ -42,20 +42,20 @@ impl Default for Settings {
     }
 }
 
-/// Options that both commands have.
+/// Options shared by `FT.SEARCH` and `FT.AGGREGATE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RequestOptions {
-    /// `DIALECT`. With `FORMAT EXPAND` it is at least 3, where paths show all their values.
+    /// `DIALECT`. `FORMAT EXPAND` raises it to at least 3, in which paths return all matches.
     pub dialect: Dialect,
     /// `SCORER`
     pub scorer: Scorer,
-    /// `INKEYS`: only these keys, if there are some.
+    /// `INKEYS`: restricts the search to these keys.
     pub in_keys: Option<Vec<Box<[u8]>>>,
-    /// `TIMEOUT`, in milliseconds. 0 is none.
+    /// `TIMEOUT`, in milliseconds. 0 disables it.
     pub timeout_ms: Option<u64>,
-    /// `PAYLOAD`: what the scorer compares with those of documents.
+    /// `PAYLOAD`: compared with document payloads by the scorer.
     pub payload: Option<Box<[u8]>>,
-    /// `FORMAT EXPAND`: values of JSON documents are not texts. Only for clients that speak RESP3.
+    /// `FORMAT EXPAND`: returns JSON as structured values instead of strings. RESP3 only.
     pub is_expanded: bool,
     /// `NOCONTENT`: no fields.
     pub no_content: bool,
@@ -69,7 +69,7 @@ pub struct RequestOptions {
     pub explain_scores: bool,
 }
 
-/// Options while they are read, with those that only the query needs.
+/// Parser state for the shared options, including those used only to parse the query.
 pub(super) struct Reader<'a> {
     definition: &'a Definition,
     pub(super) options: RequestOptions,
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an option that can stand anywhere, also between the steps of an aggregation.
+    /// Parses an option that is valid anywhere, even between aggregation steps.
     pub(super) fn read_anywhere(
         &mut self,
         arguments: &mut Arguments<'a>,
@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    /// Reads an option that stands before the steps of an aggregation.
+    /// Parses an option that must precede the aggregation steps.
     pub(super) fn read(&mut self, arguments: &mut Arguments<'a>) -> Result<bool, SearchError> {
         let Some(word) = arguments.peek() else { return Ok(false) };
         let flag = match word.to_ascii_uppercase().as_slice() {
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
             b"VERBATIM" => &mut self.verbatim,
             b"NOSTOPWORDS" => &mut self.with_stop_words,
             b"INORDER" => &mut self.in_order,
-            // An aggregation ends as soon as it has its rows, with these words or without.
+            // Ignored: an aggregation always stops once it has enough rows.
             b"WITHCOUNT" | b"WITHOUTCOUNT" => &mut false,
             _ => return self.read_valued(arguments),
         };
@@ -184,7 +184,7 @@ impl<'a> Reader<'a> {
         } else if arguments.has("INFIELDS") {
             self.in_fields = arguments.list("INFIELDS")?;
         } else if arguments.has("SLOP") {
-            // Below zero means any.
+            // Negative means unlimited.
             self.slop = u32::try_from(arguments.number::<i64>("SLOP")?).ok();
         } else if arguments.has("LANGUAGE") {
             let language = Language::named(arguments.value("LANGUAGE")?);
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
             let unknown = || SearchError::new(format!("No such scorer {}", text(name)));
             self.options.scorer = Scorer::named(name).ok_or_else(unknown)?;
         } else if arguments.has("EXPANDER") {
-            // Any other name is how clients ask for none.
+            // Clients pass an unknown name to disable expansion.
             let known = [&b"DEFAULT"[..], b"SBSTEM", b"SYNONYM", b"PHONETIC"];
             self.verbatim |= !known.contains(&arguments.value("EXPANDER")?);
         } else if arguments.has("PAYLOAD") {
@@ -274,7 +274,7 @@ pub(super) fn query<'a>(arguments: &mut Arguments<'a>) -> Result<&'a [u8], Searc
     arguments.next().ok_or(SearchError::new("No query string provided"))
 }
 
-/// A word that nobody knows.
+/// The error for an unknown argument.
 pub(super) fn unknown(all: &[&[u8]], rest: &Arguments<'_>) -> SearchError {
     let place = all.len() - rest.len();
     let word = text(all[place]);

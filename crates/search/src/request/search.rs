@@ -15,53 +15,53 @@ use crate::plan::Scorer;
 use crate::query::{Dialect, Kind, Query};
 use crate::run::Run;
 
-/// The most `FILTER` and `GEOFILTER`, as each document has to pass all.
+/// Maximum number of `FILTER` and `GEOFILTER` options, which bounds the cost per document.
 const FILTERS_MAX: usize = 1000;
 
 /// An `FT.SEARCH`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SearchRequest {
-    /// What is looked for, with `FILTER` and `GEOFILTER`.
+    /// The query, including `FILTER` and `GEOFILTER`.
     pub query: Arc<Query>,
-    /// What both commands have.
+    /// Options shared with `FT.AGGREGATE`.
     pub options: RequestOptions,
-    /// `RETURN`: the fields of the reply. All, if there is none.
+    /// `RETURN`: the fields to return. `None` means all.
     pub returned: Option<Vec<Returned>>,
-    /// `SORTBY`: by a value, not by the scores.
+    /// `SORTBY`: sorts by a value instead of the score.
     pub sort_by: Option<SortBy>,
-    /// `LIMIT`: so many documents are left out.
+    /// `LIMIT`: number of results to skip.
     pub offset: usize,
-    /// `LIMIT`: and so many are shown.
+    /// `LIMIT`: number of results to return.
     pub count: usize,
     /// `HIGHLIGHT` and `SUMMARIZE`
     pub excerpts: Excerpts,
-    /// `WITHOUTCOUNT`, where nothing says which documents are the best: the first ones will do.
+    /// `WITHOUTCOUNT` on an unranked query: stops after the first matches.
     pub(super) takes_first: bool,
 }
 
 /// A field of the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Returned {
-    /// Where documents have it. It may also be a distance that the query names, or `__key`.
+    /// A hash field, JSON path, distance alias or `__key`.
     pub source: Box<[u8]>,
-    /// What the reply calls it.
+    /// The name in the reply.
     pub name: Box<[u8]>,
 }
 
-/// What documents are sorted by.
+/// The sort key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SortBy {
-    /// A field, or a distance that the query names.
+    /// A field name or distance alias.
     pub name: Box<[u8]>,
     /// `DESC`
     pub highest_first: bool,
 }
 
 impl SearchRequest {
-    /// Reads what stands behind the index's name: the query and options.
+    /// Parses the arguments after the index name: query and options.
     ///
     /// # Errors
-    /// When an argument is unknown, missing or unfit, or the query is not written well.
+    /// If an argument is unknown, missing or invalid, or the query is malformed.
     pub fn parse(
         arguments: &[&[u8]],
         definition: &Definition,
@@ -105,18 +105,18 @@ impl SearchRequest {
         })
     }
 
-    /// What rows have values for: what they are sorted by, if there is something, then the distances.
+    /// The row columns: the sort key, if any, then the distances.
     pub fn columns(&self) -> Vec<Box<[u8]>> {
         let mut columns: Vec<_> = self.sort_by.iter().map(|sort_by| sort_by.name.clone()).collect();
         columns.extend(self.query.distance_names());
         columns
     }
 
-    /// Begins to look for documents.
+    /// Starts the query.
     pub fn run(&self, index: &Index) -> Run {
         let columns = self.columns();
         let names: Vec<&[u8]> = columns.iter().map(|name| &**name).collect();
-        // Nobody sees the scores of sorted documents, unless he asks.
+        // With `SORTBY`, scores are needed only for `WITHSCORES`.
         let needs_scores = self.count > 0 && (self.sort_by.is_none() || self.options.with_scores);
         let scorer = (needs_scores && !self.takes_first).then_some(self.options.scorer);
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
@@ -124,21 +124,21 @@ impl SearchRequest {
         run
     }
 
-    /// After how many documents nobody need look for more, nor count them.
+    /// The number of matches after which searching and counting can stop.
     pub fn enough(&self) -> Option<u64> {
         self.takes_first.then_some((self.offset + self.count) as u64)
     }
 
-    /// What shows fields as `HIGHLIGHT` and `SUMMARIZE` want it, if they were given.
+    /// Creates a highlighter if `HIGHLIGHT` or `SUMMARIZE` was given.
     ///
     /// # Errors
-    /// When the index was made without what they need.
+    /// If the index was created with `NOOFFSETS` or `NOHL`.
     pub fn marker(&self, index: &Index) -> Result<Option<Marker>, SearchError> {
         let marker = || Marker::new(index, &self.query, &self.excerpts);
         (!self.excerpts.is_empty()).then(marker).transpose()
     }
 
-    /// Keeps those documents that the reply has.
+    /// Creates the collector for the requested page.
     pub fn hits(&self) -> Hits {
         let hits = match &self.sort_by {
             Some(sort_by) => Hits::by_value(sort_by.highest_first, self.offset, self.count),
@@ -149,7 +149,7 @@ impl SearchRequest {
     }
 }
 
-/// Options that only `FT.SEARCH` has.
+/// Options specific to `FT.SEARCH`.
 #[derive(Default)]
 struct Words {
     filters: Vec<Kind>,
@@ -161,7 +161,7 @@ struct Words {
 }
 
 impl Words {
-    /// Reads the next option, if it is one of these.
+    /// Parses the next option. Returns whether it was recognized.
     fn read(
         &mut self,
         arguments: &mut Arguments<'_>,
@@ -258,7 +258,7 @@ fn returned(
         if name.eq_ignore_ascii_case(b"AS") && name != field {
             return Err(SearchError::new("Alias for RETURN cannot be `AS`"));
         }
-        // Clients name a field twice, and expect it once.
+        // A field that is listed twice is returned once.
         if !names.insert(name) {
             continue;
         }

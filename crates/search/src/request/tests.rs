@@ -1,4 +1,4 @@
-//! Requests and refusals against what Redis Stack says.
+//! Requests and errors, checked against Redis Stack.
 
 use super::*;
 use crate::tests::{Bench, words};
@@ -21,7 +21,7 @@ fn aggregate(arguments: &str) -> Result<AggregateRequest, SearchError> {
     AggregateRequest::parse(&words(arguments), &definition, &Settings::default(), 5)
 }
 
-/// The keys of the documents that fit, in order.
+/// The keys of the matching documents, in order.
 fn found(bench: &Bench, arguments: &str) -> String {
     let definition = bench.index.definition();
     let request = SearchRequest::parse(&words(arguments), definition, &Settings::default());
@@ -64,7 +64,7 @@ fn options_choose_documents() {
     }
 }
 
-/// As Redis 8 has them.
+/// As in Redis 8.
 #[test]
 fn scores_can_be_kept_below_one() {
     let mut bench = Bench::new("SCHEMA t TEXT");
@@ -209,7 +209,7 @@ fn fields_are_shown_as_the_request_says() {
     let names: Vec<_> = returned.iter().map(|one| (&*one.source, &*one.name)).collect();
     assert_eq!(names, [(&b"title"[..], &b"t"[..]), (b"n", b"number")]);
     assert!(parse("RETURN 0").options.no_content);
-    // What is said of all fields fills in what is not said of those that are named.
+    // Global options are the defaults for per-field options.
     let excerpts = parse("SUMMARIZE LEN 1 HIGHLIGHT FIELDS 1 t TAGS [ ]").excerpts;
     let summary = Some(Summary { words: 1, ..Summary::default() });
     let tags = Some(Tags { open: b"["[..].into(), close: b"]"[..].into() });

@@ -1,4 +1,4 @@
-//! The shapes of a field: by document, and in a tree of their boxes.
+//! A field's shapes, stored by document and indexed by an R-tree of bounding boxes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +11,25 @@ use super::surface::{Bounds, Point};
 use super::{Relation, Shape};
 use crate::store::{DocSet, Pieces};
 
-/// Boxes that are collected from the tree without a rest. With more, all documents are looked at.
+/// Maximum number of boxes collected from the R-tree without yielding. Beyond that, all documents
+/// are scanned.
 const COLLECTED_MAX: usize = 20_000;
 
-/// A box takes its place in the tree and in the map, which are partly empty.
+/// Estimated memory per box in the R-tree and the map, including unused node capacity.
 const BOX_BYTES: usize = 200;
 
 /// A `GEOSHAPE` field.
 #[derive(Debug, Default)]
 pub(crate) struct ShapeField {
     shapes: Pieces<Option<Arc<Shape>>>,
-    /// Each box once: to remove one of many equal ones, the tree would look at all.
+    /// Boxes are deduplicated: removing one of many equal boxes would scan them all.
     boxes: RTree<Rectangle<Point>>,
     by_box: BTreeMap<[[u64; 3]; 2], DocSet>,
     shape_bytes: usize,
 }
 
 fn bits(bounds: &Bounds) -> [[u64; 3]; 2] {
-    // The tree takes both zeros for the same number.
+    // The R-tree treats positive and negative zero as equal.
     [bounds.lower(), bounds.upper()].map(|corner| corner.map(|one| (one + 0.0).to_bits()))
 }
 
@@ -37,7 +38,7 @@ fn bytes(shape: &Shape) -> usize {
 }
 
 impl ShapeField {
-    /// A document has this shape from now on, or none.
+    /// Sets or removes a document's shape.
     pub(crate) fn set(&mut self, doc: u32, shape: Option<&Arc<Shape>>) {
         if self.get(doc) == shape {
             return;
@@ -65,7 +66,7 @@ impl ShapeField {
         self.shapes.get(doc)?.as_ref()
     }
 
-    /// Documents among which are all that lie so to a shape.
+    /// A superset of the documents that satisfy the relation.
     fn candidates(&self, relation: Relation, shape: &Shape, budget: &mut u32) -> RoaringBitmap {
         let mut docs = RoaringBitmap::new();
         let mut near = self.boxes.locate_in_envelope_intersecting(shape.bounds);
@@ -82,13 +83,13 @@ impl ShapeField {
         docs
     }
 
-    /// Bytes behind it, about.
+    /// Approximate heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.shapes.heap_bytes() + self.shape_bytes + self.by_box.len() * BOX_BYTES
     }
 }
 
-/// Finds the documents whose shapes lie so to one, a stretch at a time.
+/// A spatial search that runs in time slices.
 #[derive(Debug, Clone)]
 pub(crate) struct ShapeSearch {
     relation: Relation,
@@ -103,7 +104,7 @@ impl ShapeSearch {
         ShapeSearch { relation, shape, candidates: None, next: 0, found: RoaringBitmap::new() }
     }
 
-    /// Does some of the work. Gives the documents when all is done.
+    /// Advances the search. Returns the matches once complete.
     pub(crate) fn run(&mut self, field: &ShapeField, budget: &mut u32) -> Option<RoaringBitmap> {
         let ShapeSearch { relation, shape, candidates, next, found } = self;
         let candidates =

@@ -1,6 +1,7 @@
-//! `GEOSHAPE`: points and polygons, and how they lie to each other.
+//! `GEOSHAPE`: points, polygons and their spatial relations.
 //!
-//! As in the standard of the OGC, a point on the border of a polygon intersects it and is not within it.
+//! As in the OGC standard, a point on a polygon's boundary intersects the polygon but is not within
+//! it.
 
 mod field;
 mod surface;
@@ -16,13 +17,14 @@ pub(crate) use field::{ShapeField, ShapeSearch};
 pub use surface::Surface;
 use surface::{Bounds, Edge, Point, along, is_same};
 
-/// Edges that are looked through one by one. More get a tree.
+/// Maximum number of edges to scan linearly. Larger shapes get an R-tree.
 const EDGES_APART_MAX: usize = 32;
 
-/// Pairs of edges whose boxes may overlap in one polygon. Maps have a few for each edge.
+/// Maximum number of edge pairs with overlapping boxes in one polygon. Real maps have a few per
+/// edge.
 const NEIGHBOURS_MAX: usize = 1_000_000;
 
-/// What a query asks of the shapes of documents.
+/// A spatial predicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relation {
     Contains,
@@ -42,7 +44,7 @@ impl Relation {
         })
     }
 
-    /// Whether a document's shape lies so to that of the query.
+    /// Whether the document's shape has this relation to the query's shape.
     fn holds(self, own: &Shape, asked: &Shape) -> bool {
         match self {
             Relation::Contains => asked.is_within(own),
@@ -53,7 +55,7 @@ impl Relation {
     }
 }
 
-/// Where an edge begins: its ring, and its place there.
+/// The ring and vertex index of an edge's start.
 type EdgeAt = (usize, usize);
 type Edges = SmallVec<[EdgeAt; 8]>;
 type EdgeBox = GeomWithData<Rectangle<Point>, EdgeAt>;
@@ -62,7 +64,7 @@ type EdgeBox = GeomWithData<Rectangle<Point>, EdgeAt>;
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
     surface: Surface,
-    /// As [`wkt::read`] gives them.
+    /// As returned by [`wkt::read`].
     rings: Vec<Vec<Point>>,
     bounds: Bounds,
     has_north_pole: bool,
@@ -75,7 +77,7 @@ impl PartialEq for Shape {
     }
 }
 
-/// Where a point is to a shape, or where the parts of a border are.
+/// The regions of a shape that a point or boundary touches.
 #[derive(Debug, Clone, Copy, Default)]
 struct Reach {
     inside: bool,
@@ -84,10 +86,10 @@ struct Reach {
 }
 
 impl Shape {
-    /// Reads well-known text.
+    /// Parses well-known text (WKT).
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the text or geometry is invalid.
     pub(crate) fn parse(text: &[u8], surface: Surface) -> Result<Shape, &'static str> {
         let mut rings = wkt::read(text, surface)?;
         rings.iter_mut().for_each(Vec::shrink_to_fit);
@@ -101,7 +103,7 @@ impl Shape {
         let mut boxes = Vec::new();
         for at in shape.edges() {
             if !surface.is_edge(shape.edge(at)) {
-                return Err("invalid geometry: An edge joins opposite points of the globe");
+                return Err("invalid geometry: An edge joins antipodal points");
             }
             let around = surface.bounds(shape.edge(at));
             bounds.merge(&around);
@@ -109,11 +111,12 @@ impl Shape {
         }
         shape.tree = (boxes.len() > EDGES_APART_MAX).then(|| Box::new(RTree::bulk_load(boxes)));
         shape.check()?;
-        // An area of the globe reaches beyond its border where an axis goes through it.
+        // A spherical polygon extends beyond its boundary's box where a coordinate axis passes
+        // through it.
         for axis in (0..6).filter(|_| surface == Surface::Spherical) {
             let mut end = [0.0; 3];
             end[axis / 2] = if axis % 2 == 0 { 1.0 } else { -1.0 };
-            // A pole has no longitude to go north on.
+            // Nudge off the pole, which has no meridian to cast a ray along.
             end[0] += 1e-15;
             if !shape.locate(end).outside {
                 bounds.merge(&surface.bounds((end, end)));
@@ -122,7 +125,7 @@ impl Shape {
         Ok(Shape { bounds, ..shape })
     }
 
-    /// No edges cross, and a ring does not touch itself.
+    /// Checks that no edges cross and no ring touches itself.
     fn check(&self) -> Result<(), &'static str> {
         let (surface, mut neighbours) = (self.surface, 0);
         for at in self.edges() {
@@ -130,7 +133,9 @@ impl Shape {
             for other_at in self.edges_near(edge).into_iter().filter(|other| *other != at) {
                 neighbours += 1;
                 if neighbours > NEIGHBOURS_MAX {
-                    return Err("invalid geometry: Geometry has too many long edges side by side");
+                    return Err(
+                        "invalid geometry: Geometry has too many edges with overlapping bounding boxes",
+                    );
                 }
                 let other = self.edge(other_at);
                 let follows = other_at.1 == (at.1 + 1) % (self.rings[at.0].len() - 1);
@@ -143,7 +148,7 @@ impl Shape {
         Ok(())
     }
 
-    /// The point that it is, if it is one.
+    /// Returns the point, if the shape is one.
     fn point(&self) -> Option<Point> {
         if let [point] = self.rings[0][..] { Some(point) } else { None }
     }
@@ -153,7 +158,7 @@ impl Shape {
     }
 
     fn heap_bytes(&self) -> usize {
-        // Nodes of the tree have room for more than they hold.
+        // R-tree nodes have unused capacity.
         let in_tree = if self.tree.is_some() { 2 * size_of::<EdgeBox>() } else { 0 };
         self.rings.capacity() * size_of::<Vec<Point>>()
             + self.points() * (size_of::<Point>() + in_tree)
@@ -168,14 +173,14 @@ impl Shape {
         (self.rings[ring][place], self.rings[ring][place + 1])
     }
 
-    /// Its edges that may touch this one.
+    /// The edges that may touch `edge`.
     fn edges_near(&self, edge: Edge) -> Edges {
         let Some(tree) = &self.tree else { return self.edges().collect() };
         let found = tree.locate_in_envelope_intersecting(self.surface.bounds(edge));
         found.map(|found| found.data).collect()
     }
 
-    /// Whether one of its edges may reach into a box.
+    /// Whether any edge may intersect the box.
     fn has_edges_in(&self, bounds: &Bounds) -> bool {
         match &self.tree {
             Some(tree) => tree.locate_in_envelope_intersecting(*bounds).next().is_some(),
@@ -195,19 +200,20 @@ impl Shape {
         self.side_of(point)
     }
 
-    /// The same for a polygon, and a point that is not on its border.
+    /// Point-in-polygon test by ray casting, for a point not on the boundary.
     fn side_of(&self, point: Point) -> Reach {
         let north = self.edges().filter(|at| self.surface.is_north_of(self.edge(*at), point));
         let inside = (north.count() % 2 == 1) != self.has_north_pole;
         Reach { inside, border: false, outside: !inside }
     }
 
-    /// Whether the borders of two polygons come near each other. Nearly always one is small, and they do not.
+    /// Whether the boundaries of two polygons may touch. Usually one polygon is small and they do
+    /// not.
     fn may_touch(&self, other: &Shape) -> bool {
         other.has_edges_in(&self.bounds) && self.has_edges_in(&other.bounds)
     }
 
-    /// Where its border goes, seen from another polygon.
+    /// Classifies this polygon's boundary relative to another polygon.
     fn trace(&self, other: &Shape, may_touch: bool) -> Reach {
         let (surface, mut reach) = (self.surface, Reach::default());
         for at in self.edges().filter(|(_, place)| may_touch || *place == 0) {

@@ -1,14 +1,14 @@
-//! Points and edges, in the plane and on the globe.
+//! Planar and spherical geometry of points and edges.
 //!
-//! Both have three coordinates. On the globe a point is a vector of length 1, so poles and the date line are places
-//! like all others. An edge there is the shortest way between its ends.
+//! Both use three coordinates. A spherical point is a unit vector, so the poles and the
+//! antimeridian need no special cases. A spherical edge is the shorter great-circle arc.
 
 use rstar::AABB;
 
-/// Points are the same when they are nearer than this part of their coordinates. Decimal fractions are not exact.
+/// Relative tolerance for point equality, since decimal fractions are inexact.
 const SAME: f64 = 1e-12;
 
-/// What shapes lie on.
+/// A coordinate system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Surface {
     /// `FLAT`: points are x and y.
@@ -19,7 +19,7 @@ pub enum Surface {
 
 pub(super) type Point = [f64; 3];
 pub(super) type Edge = (Point, Point);
-/// A box around something.
+/// An axis-aligned bounding box.
 pub(super) type Bounds = AABB<Point>;
 
 fn minus(a: Point, b: Point) -> Point {
@@ -42,9 +42,9 @@ fn length(a: Point) -> f64 {
     dot(a, a).sqrt()
 }
 
-/// How far points may be from each other, or from an edge, and still touch.
+/// The distance within which points touch each other or an edge.
 fn slack(points: &[Point]) -> f64 {
-    // Not `max`, which takes long to look for what is no number.
+    // Avoids `max`, whose NaN handling is slow.
     SAME * points
         .as_flattened()
         .iter()
@@ -56,7 +56,7 @@ pub(super) fn is_same(a: Point, b: Point) -> bool {
     length(minus(a, b)) <= slack(&[a, b])
 }
 
-/// A number that grows from the start of an edge to its end.
+/// The point's unnormalized projection onto the edge.
 pub(super) fn along((from, to): Edge, point: Point) -> f64 {
     dot(minus(point, from), minus(to, from))
 }
@@ -70,10 +70,10 @@ impl Surface {
         }
     }
 
-    /// The point with these coordinates, if there is one.
+    /// Converts coordinates to a point, or returns `None` if they are out of range.
     pub(super) fn point(self, x: f64, y: f64) -> Option<Point> {
         match self {
-            // Products of larger numbers would be infinite.
+            // Products of larger values would overflow.
             Surface::Flat => (x.abs() <= 1e50 && y.abs() <= 1e50).then_some([x, y, 0.0]),
             Surface::Spherical => (x.abs() <= 360.0 && y.abs() <= 90.0).then(|| {
                 let (longitude, latitude) = (x.to_radians(), y.to_radians());
@@ -83,7 +83,7 @@ impl Surface {
         }
     }
 
-    /// Whether there is one shortest way between the ends. Opposite points of the globe have many.
+    /// Whether the shortest path between the endpoints is unique. It is not for antipodal points.
     pub(super) fn is_edge(self, (from, to): Edge) -> bool {
         self == Surface::Flat || length(plus(from, to)) > 1e-6
     }
@@ -94,20 +94,20 @@ impl Surface {
         sum.map(|one| one / divisor)
     }
 
-    /// A box around an edge, and all that touches it.
+    /// An edge's bounding box, padded by the tolerance.
     pub(super) fn bounds(self, (from, to): Edge) -> Bounds {
         let near = 2.0 * slack(&[from, to]);
         let room = match self {
-            // Boxes without a height have no volume, and the tree tells them apart by that.
+            // The R-tree compares boxes by volume, so they need a nonzero height.
             Surface::Flat => [near, near, 0.5],
-            // The way on the globe bulges out of the straight one.
+            // The arc bulges beyond its chord.
             Surface::Spherical => [near + (1.0 - length(plus(from, to)) / 2.0).max(0.0); 3],
         };
         let ends = Bounds::from_corners(from, to);
         Bounds::from_corners(minus(ends.lower(), room), plus(ends.upper(), room))
     }
 
-    /// How far a point is to the left of the line through an edge.
+    /// Signed distance of a point from the edge's line, positive to the left.
     fn left_of(self, (from, to): Edge, point: Point) -> f64 {
         let up = if self == Surface::Flat { [0.0, 0.0, 1.0] } else { from };
         let left = cross(up, minus(to, from));
@@ -133,14 +133,14 @@ impl Surface {
     /// Whether two edges cross, away from their ends.
     pub(super) fn cross(self, one: Edge, other: Edge) -> bool {
         let side = self.side(one, other.0);
-        // The signs also tell a crossing from that of the two lines on the far side of the globe.
+        // The signs also rule out the great circles' antipodal intersection.
         side != 0
             && self.side(one, other.1) == -side
             && self.side(other, one.1) == side
             && self.side(other, one.0) == -side
     }
 
-    /// Whether an edge crosses the way from a point straight to the north.
+    /// Whether the edge crosses a ray cast due north from the point.
     pub(super) fn is_north_of(self, (from, to): Edge, point: Point) -> bool {
         let is_east = |a: Point, of: Point| match self {
             Surface::Flat => a[0] > of[0],
@@ -152,7 +152,8 @@ impl Surface {
             && ends_east == (self.left_of((from, to), point) < 0.0)
     }
 
-    /// Whether a ring goes around the north pole. One that parts the poles encloses the nearer one.
+    /// Whether a ring encloses the north pole. A ring that separates the poles encloses the nearer
+    /// one.
     pub(super) fn encloses_north(self, ring: &[Point]) -> bool {
         let (mut turned, mut height) = (0.0, 0.0);
         for pair in ring.windows(2).filter(|_| self == Surface::Spherical) {

@@ -1,4 +1,4 @@
-//! Shapes whose relations can be seen on paper.
+//! Spatial relations of simple shapes.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ fn the_globe_has_no_rim() {
         ("POINT(45 -89)", arctic, false),
         ("POINT(45 -89)", antarctic, true),
         ("POINT(45 0)", antarctic, false),
-        // The shortest way bends to the pole.
+        // A great-circle arc bends towards the pole.
         ("POINT(0 55)", band, false),
         ("POINT(0 70)", band, true),
     ] {
@@ -86,7 +86,7 @@ fn what_is_no_shape_is_refused() {
         ("POLYGON((0 0, 1 1, 2 2))", "self-intersections"),
         ("POLYGON((0 0, 10 10, 0 10, 10 0))", "self-intersections"),
         (&many, "more than 20000 points"),
-        (&comb, "side by side"),
+        (&comb, "overlapping bounding boxes"),
     ] {
         let error = Shape::parse(text.as_bytes(), Surface::Flat).unwrap_err();
         assert!(error.contains(want), "{text:.40}: {error}");

@@ -3,13 +3,13 @@
 use super::surface::{Point, Surface, is_same};
 use crate::arguments::parse;
 
-/// The most points of a shape. Two shapes are compared without a rest.
+/// Maximum number of points per shape, since comparing two shapes cannot yield.
 const POINTS_MAX: usize = 20_000;
 
-/// The rings of a polygon, each with its first point once more at the end. A point is one ring of one point.
+/// Parses a polygon into closed rings. A point is a single ring of one point.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// If the text is invalid.
 pub(super) fn read(text: &[u8], surface: Surface) -> Result<Vec<Vec<Point>>, &'static str> {
     let mut reader = Reader { rest: text, surface, points: 0 };
     let kind = reader.word();
@@ -41,7 +41,7 @@ impl<'t> Reader<'t> {
         word
     }
 
-    /// Whether this sign comes next. If so, it is read.
+    /// Consumes `sign` if it comes next. Returns whether it did.
     fn has(&mut self, sign: u8) -> bool {
         let rest = self.rest.trim_ascii_start().strip_prefix(&[sign]);
         self.rest = rest.unwrap_or(self.rest);
@@ -53,7 +53,7 @@ impl<'t> Reader<'t> {
         if self.has(bracket) { Ok(()) } else { Err(missing) }
     }
 
-    /// Items between brackets.
+    /// Parses a parenthesized list.
     fn list<T>(
         &mut self,
         item: fn(&mut Self) -> Result<T, &'static str>,
@@ -78,7 +78,7 @@ impl<'t> Reader<'t> {
         self.surface.point(x, y).ok_or("invalid geometry: Coordinates are out of range")
     }
 
-    /// A ring may go either way round, and need not be closed.
+    /// A ring may have either winding order and need not be closed.
     fn ring(&mut self) -> Result<Vec<Point>, &'static str> {
         let mut ring = self.list(Reader::point)?;
         let first = ring[0];

@@ -1,4 +1,4 @@
-//! Looks for the words that a client may have meant.
+//! Spelling suggestions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,46 +12,46 @@ use crate::query::{Dialect, Kind, Node, Query, QueryOptions, TagValue};
 use crate::request::Settings;
 use crate::text::{TermKind, Words};
 
-/// The most suggestions for a word.
+/// Maximum number of suggestions per word.
 const SUGGESTIONS_MAX: usize = 100;
 
-/// The most words of a query that are checked. Each is compared with all words of the index.
+/// Maximum number of query words to check. Each requires a dictionary scan.
 const WORDS_MAX: usize = 1000;
 
-/// Documents that are looked at to see whether a word is in a field. If it has more, it is likely.
+/// Maximum number of postings to check for a field match. Beyond that, a match is assumed.
 const LOOKED_AT_MAX: usize = 10_000;
 
-/// An `FT.SPELLCHECK` that is being answered.
+/// A running `FT.SPELLCHECK`.
 #[derive(Debug)]
 pub struct SpellCheck {
     /// `DIALECT`
     pub dialect: Dialect,
-    /// `FULLSCOREINFO`: the reply has numbers of documents, not parts of all.
+    /// `FULLSCOREINFO`: scores are document counts instead of fractions.
     pub counts_documents: bool,
     distance: u8,
     include: Vec<Box<[u8]>>,
     exclude: Vec<Box<[u8]>>,
     words: VecDeque<(Box<str>, u128)>,
-    /// The dictionary in which the first word is looked for: the index's own, then those that were named.
+    /// The dictionary being scanned: 0 for the index's terms, then the `INCLUDE` dictionaries.
     place: usize,
     scan: Option<Scan>,
     suggestions: Vec<(f64, Box<[u8]>)>,
     found: Vec<Misspelled>,
 }
 
-/// A word that the index does not have.
+/// A query word that is not in the index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Misspelled {
-    /// How many words of the query follow it.
+    /// Number of query words after this one.
     pub number: usize,
-    /// As the query has it, in lower case.
+    /// The lowercased query word.
     pub word: Box<str>,
-    /// What may have been meant, with the part of all documents that have it. The best come first.
+    /// Suggestions with the fraction of documents that contain them, best first.
     pub suggestions: Vec<(f64, Box<[u8]>)>,
 }
 
 impl Misspelled {
-    /// The words that no part of an index has. Each part tells how many documents it has, and what it lacks.
+    /// Merges each shard's document count and misspellings, keeping the words that no shard has.
     pub fn of_all(parts: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
         let all = parts.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
         let mut lacking: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
@@ -78,10 +78,10 @@ impl Misspelled {
 }
 
 impl SpellCheck {
-    /// Reads what stands behind the index's name: the query and options.
+    /// Parses the arguments after the index name: query and options.
     ///
     /// # Errors
-    /// When an option is not written well, or the query, or a dictionary does not exist.
+    /// If an option or the query is invalid, or a dictionary does not exist.
     pub fn parse(
         arguments: &[&[u8]],
         definition: &Definition,
@@ -134,7 +134,7 @@ impl SpellCheck {
             } else if rest.has("FULLSCOREINFO") {
                 check.counts_documents = true;
             } else {
-                // Redis takes no notice of other words.
+                // Redis ignores unknown arguments.
                 rest.next();
             }
         }
@@ -173,7 +173,7 @@ impl SpellCheck {
         }
     }
 
-    /// Does some of the work. Says whether there is more. A step of the budget is about a word.
+    /// Runs one time slice. Returns whether work remains. One budget unit is about one term.
     pub fn step(&mut self, index: &Index, dictionaries: &Dictionaries, budget: u32) -> bool {
         let mut budget = budget.max(1);
         while let Some((word, fields)) = self.words.front().cloned() {
@@ -195,7 +195,7 @@ impl SpellCheck {
             let is_done = match named {
                 None => scan.run(index.text.words().0, None, |_| true, &mut budget),
                 Some(Some(dictionary)) => scan.run(dictionary, None, |_| true, &mut budget),
-                // It has been removed meanwhile.
+                // The dictionary was removed in the meantime.
                 Some(None) => true,
             };
             for found in scan.take_found() {
@@ -218,7 +218,7 @@ impl SpellCheck {
         false
     }
 
-    /// Words that the index does not have, in the order of the query.
+    /// Returns the misspelled words in query order.
     pub fn finish(self) -> Vec<Misspelled> {
         self.found
     }
@@ -238,7 +238,7 @@ impl SpellCheck {
     fn suggest(&mut self, score: Option<f64>, word: &[u8]) {
         let Some(score) = score else { return };
         self.suggestions.push((score, word.into()));
-        // Now and then, so that many cost neither memory nor time.
+        // Prune periodically to bound memory and time.
         if self.suggestions.len() >= 4 * SUGGESTIONS_MAX {
             keep_best(&mut self.suggestions);
         }
@@ -247,13 +247,13 @@ impl SpellCheck {
 
 fn keep_best(suggestions: &mut Vec<(f64, Box<[u8]>)>) {
     suggestions.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-    // Dictionaries may have the words of the index.
+    // Custom dictionaries may duplicate the index's terms.
     let mut known = std::collections::BTreeSet::new();
     suggestions.retain(|(_, word)| known.insert(word.clone()));
     suggestions.truncate(SUGGESTIONS_MAX);
 }
 
-/// The part of all documents that have a word, if it is in one of these fields.
+/// The fraction of documents that contain a word, if it occurs in one of these fields.
 fn score(index: &Index, word: &[u8], fields: u128) -> Option<f64> {
     let postings = index.text.postings(TermKind::Word, word)?;
     let mut reader = postings.reader();

@@ -7,7 +7,7 @@ use slotward_types::WriteParts;
 use crate::parts::write_text;
 use crate::store::Dictionary;
 
-/// Words that clients have put together under names.
+/// Named, user-defined word lists.
 #[derive(Debug, Clone)]
 pub struct Dictionaries {
     seed: u64,
@@ -15,21 +15,21 @@ pub struct Dictionaries {
 }
 
 impl Dictionaries {
-    /// No dictionary. The seed keeps clients from slowing them down with chosen words.
+    /// Creates an empty collection. The seed protects against hash flooding.
     pub fn new(seed: u64) -> Dictionaries {
         Dictionaries { seed, by_name: BTreeMap::new() }
     }
 
-    /// Adds words to a dictionary, which need not exist. Tells how many are new.
+    /// Adds words, creating the dictionary if needed. Returns the number of new words.
     pub fn add(&mut self, name: &[u8], words: &[&[u8]]) -> usize {
         let new = || Dictionary::new(self.seed);
         let dictionary = self.by_name.entry(name.into()).or_insert_with(new);
-        // Redis does not keep the empty word either.
+        // Like Redis, ignore the empty word.
         let words = words.iter().filter(|word| !word.is_empty());
         words.filter(|&&word| dictionary.find_or_add(word, || word.into()).1).count()
     }
 
-    /// Removes words. Tells how many there were.
+    /// Removes words. Returns the number removed.
     pub fn remove(&mut self, name: &[u8], words: &[&[u8]]) -> usize {
         let Some(dictionary) = self.by_name.get_mut(name) else { return 0 };
         let before = dictionary.len();
@@ -46,12 +46,12 @@ impl Dictionaries {
         Some(self.by_name.get(name)?.from(b"").map(|(word, _)| word))
     }
 
-    /// What the dictionaries are called, in order.
+    /// The dictionary names, sorted.
     pub fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.by_name.keys().map(|name| &**name)
     }
 
-    /// Writes all of them, as they stand behind the keys of a file.
+    /// Serializes all dictionaries, as stored after the keys in an RDB file.
     pub fn save(&self, out: &mut (impl WriteParts + ?Sized)) {
         out.number(self.by_name.len() as u64);
         for (name, words) in &self.by_name {

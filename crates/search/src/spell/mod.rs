@@ -1,4 +1,4 @@
-//! `FT.SPELLCHECK` and the dictionaries that it looks at.
+//! `FT.SPELLCHECK` and its custom dictionaries.
 
 mod check;
 mod dictionaries;

@@ -1,4 +1,4 @@
-//! Suggestions against those of Redis Stack.
+//! Spelling suggestions, checked against Redis Stack.
 
 use super::*;
 use crate::parts::tests::Parts;
@@ -90,7 +90,7 @@ fn dictionaries_keep_their_words_in_order() {
     assert_eq!(dictionaries.names().count(), 1);
 }
 
-/// Made by the oracle.
+/// The expected payload is from Redis Stack.
 #[test]
 fn dictionaries_are_saved_as_in_redis() {
     let mut dictionaries = Dictionaries::new(5);

@@ -1,11 +1,11 @@
-//! Texts with numbers, in order.
+//! A sorted term dictionary.
 
 use std::sync::Arc;
 
 use super::sorted::Place;
 use super::{Interner, Sorted};
 
-/// An [`Interner`] that also knows the order of its texts, for those that begin alike.
+/// An [`Interner`] that also keeps its strings sorted, for prefix scans.
 #[derive(Debug, Clone)]
 pub(crate) struct Dictionary {
     texts: Interner,
@@ -17,27 +17,27 @@ impl Dictionary {
         Dictionary { texts: Interner::new(seed), order: Sorted::default() }
     }
 
-    /// How many texts it has.
+    /// Number of strings.
     pub(crate) fn len(&self) -> usize {
         self.texts.len()
     }
 
-    /// The number of a text.
+    /// Looks up a string's ID.
     pub(crate) fn find(&self, text: &[u8]) -> Option<u32> {
         self.texts.find(text)
     }
 
-    /// The text of a number that is in use.
+    /// The string for an ID, which must be in use.
     pub(crate) fn text(&self, number: u32) -> &[u8] {
         self.texts.text(number)
     }
 
-    /// The same, to be kept.
+    /// Like `text`, as a shared pointer.
     pub(crate) fn shared(&self, number: u32) -> &Arc<[u8]> {
         self.texts.shared(number)
     }
 
-    /// The number of a text, taken up if it is new. Says which of both.
+    /// Interns a string. Returns its ID and whether it is new.
     pub(crate) fn find_or_add(
         &mut self,
         text: &[u8],
@@ -52,7 +52,7 @@ impl Dictionary {
         (number, true)
     }
 
-    /// Forgets a text.
+    /// Removes a string.
     pub(crate) fn remove(&mut self, number: u32) {
         let text = self.texts.text(number);
         let place = self.order.find(|&other| self.texts.text(other) < text);
@@ -60,25 +60,25 @@ impl Dictionary {
         self.texts.remove(number);
     }
 
-    /// Texts from this one on, with their numbers.
+    /// Iterates over strings and IDs, starting at `text`.
     pub(crate) fn from(&self, text: &[u8]) -> Texts<'_> {
         Texts { dictionary: self, place: self.order.find(|&other| self.text(other) < text) }
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.texts.heap_bytes() + self.order.heap_bytes()
     }
 }
 
-/// Texts of a dictionary in order, with their numbers.
+/// A sorted iterator over a dictionary's strings and IDs.
 pub(crate) struct Texts<'d> {
     dictionary: &'d Dictionary,
     place: Place,
 }
 
 impl Texts<'_> {
-    /// Leaves out those before a text that is behind all so far.
+    /// Seeks to `text`, which must be greater than all strings returned so far.
     pub(crate) fn skip_to(&mut self, text: &[u8]) {
         let Dictionary { texts, order } = self.dictionary;
         self.place = order.find_from(self.place, |&other| texts.text(other) < text);

@@ -2,7 +2,7 @@
 
 use roaring::RoaringBitmap;
 
-/// Documents by their numbers. One document needs no memory of its own.
+/// A set of document IDs. A single ID is stored inline.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) enum DocSet {
     #[default]
@@ -58,7 +58,7 @@ impl DocSet {
         }
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             DocSet::Many(docs) => bitmap_bytes(docs),
@@ -67,7 +67,7 @@ impl DocSet {
     }
 }
 
-/// Bytes of a bitmap with what is behind it.
+/// A bitmap's size in bytes, including its heap allocations.
 pub(crate) fn bitmap_bytes(docs: &RoaringBitmap) -> usize {
     const CONTAINER: usize = 32;
     let facts = docs.statistics();
@@ -75,7 +75,7 @@ pub(crate) fn bitmap_bytes(docs: &RoaringBitmap) -> usize {
         0 => 0,
         count => count.next_power_of_two().max(4) * CONTAINER,
     };
-    // Its numbers for arrays are twice what they have, and one container of bits has 2^16 of them.
+    // The statistics report twice the size of array containers. A bitset container has 2^16 bits.
     let arrays = facts.n_bytes_array_containers / 2 + facts.n_bytes_run_containers;
     let bits = facts.n_bitset_containers as usize * (1 << 13);
     size_of::<RoaringBitmap>() + containers + arrays as usize + bits

@@ -1,4 +1,4 @@
-//! Texts with numbers, each kept once.
+//! String interning.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use hashbrown::HashTable;
 
 use super::{Pieces, vec_bytes};
 
-/// Bytes of an `Arc<[u8]>`: two counters, the text, and what is missing to whole words.
+/// Allocation size of an `Arc<[u8]>`: two reference counts, the data, and padding.
 fn arc_bytes(len: usize) -> usize {
     (16 + len).next_multiple_of(8)
 }
 
-/// Gives each text a number, and finds each by the other.
+/// A bidirectional map between strings and IDs.
 #[derive(Debug, Clone)]
 pub(crate) struct Interner {
     texts: Pieces<Option<Arc<[u8]>>>,
@@ -24,7 +24,7 @@ pub(crate) struct Interner {
 }
 
 impl Interner {
-    /// The seed keeps clients from choosing texts that collide.
+    /// The seed protects against hash flooding.
     pub(crate) fn new(seed: u64) -> Interner {
         Interner {
             texts: Pieces::default(),
@@ -35,32 +35,32 @@ impl Interner {
         }
     }
 
-    /// How many texts it has.
+    /// Number of strings.
     pub(crate) fn len(&self) -> usize {
         self.numbers.len()
     }
 
-    /// The number of a text.
+    /// Looks up a string's ID.
     pub(crate) fn find(&self, text: &[u8]) -> Option<u32> {
         let hash = self.hasher.hash_one(text);
         self.numbers.find(hash, |&number| self.text(number) == text).copied()
     }
 
-    /// The text of a number that is in use.
+    /// The string for an ID, which must be in use.
     pub(crate) fn text(&self, number: u32) -> &[u8] {
         self.shared(number)
     }
 
-    /// The same, to be kept.
+    /// Like `text`, as a shared pointer.
     pub(crate) fn shared(&self, number: u32) -> &Arc<[u8]> {
         self.texts[number].as_ref().expect("the number is in use")
     }
 
-    /// Takes a text up that it does not have.
+    /// Adds a string that is not yet interned.
     pub(crate) fn add(&mut self, text: Arc<[u8]>) -> u32 {
         let number = self.free.pop().unwrap_or_else(|| {
             self.texts.push(None);
-            u32::try_from(self.texts.len() - 1).expect("four billion texts have no room")
+            u32::try_from(self.texts.len() - 1).expect("string IDs fit in u32")
         });
         let Interner { texts, numbers, hasher, .. } = self;
         self.text_bytes += arc_bytes(text.len());
@@ -73,7 +73,7 @@ impl Interner {
         number
     }
 
-    /// Forgets a text. Its number goes to another one.
+    /// Removes a string and frees its ID for reuse.
     pub(crate) fn remove(&mut self, number: u32) {
         let text = self.texts[number].take().expect("the number is in use");
         self.text_bytes -= arc_bytes(text.len());
@@ -84,7 +84,7 @@ impl Interner {
         self.free.push(number);
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let table = self.numbers.allocation_size();
         self.text_bytes + table + self.texts.heap_bytes() + vec_bytes(&self.free)

@@ -1,4 +1,4 @@
-//! What the indexes of fields are made of.
+//! Data structures for field indexes.
 
 mod dictionary;
 mod doc_set;
@@ -12,7 +12,7 @@ pub(crate) use interner::Interner;
 pub(crate) use pieces::Pieces;
 pub(crate) use sorted::Sorted;
 
-/// Bytes of a vector's memory.
+/// A vector's allocated size in bytes.
 pub(crate) fn vec_bytes<T>(vec: &Vec<T>) -> usize {
     vec.capacity() * size_of::<T>()
 }

@@ -1,9 +1,9 @@
-//! Items by their numbers.
+//! A chunked vector.
 
-/// Bytes of a piece. More are not copied when there is another item, nor reserved for it.
+/// Chunk size in bytes. Bounds how much a push copies or reserves.
 const PIECE_BYTES: usize = 1 << 16;
 
-/// A vector in pieces: one that grows costs no moment in which all is copied, and no memory in advance.
+/// A vector stored in chunks, so growth causes neither a full copy nor a large over-allocation.
 #[derive(Debug, Clone)]
 pub(crate) struct Pieces<T> {
     pieces: Vec<Vec<T>>,
@@ -16,7 +16,7 @@ impl<T> Default for Pieces<T> {
 }
 
 impl<T> Pieces<T> {
-    /// How many bits of a number say where the item is in its piece.
+    /// Number of low index bits that give the offset within a chunk.
     pub(crate) const BITS: u32 = (PIECE_BYTES / size_of::<T>()).ilog2();
 
     pub(crate) fn len(&self) -> usize {
@@ -30,7 +30,7 @@ impl<T> Pieces<T> {
         piece.get(number as usize & ((1 << Self::BITS) - 1))
     }
 
-    /// The items from this number on, as far as they lie in one piece.
+    /// The items from `index` to the end of its chunk.
     pub(crate) fn from(&self, number: u32) -> &[T] {
         let piece = self.pieces.get((number >> Self::BITS) as usize);
         let at = number as usize & ((1 << Self::BITS) - 1);
@@ -46,10 +46,10 @@ impl<T> Pieces<T> {
         if self.pieces.last().is_none_or(|last| last.len() == 1 << Self::BITS) {
             self.pieces.push(Vec::new());
         }
-        self.pieces.last_mut().expect("there is one now").push(item);
+        self.pieces.last_mut().expect("a chunk exists").push(item);
     }
 
-    /// The item with this number, which is there from now on.
+    /// Returns the item at `index`, growing the vector if needed.
     pub(crate) fn entry(&mut self, number: u32, empty: impl Fn() -> T) -> &mut T {
         while self.len() <= number as usize {
             self.push(empty());
@@ -57,7 +57,7 @@ impl<T> Pieces<T> {
         self.get_mut(number).expect("it was just added")
     }
 
-    /// Sets an item of a vector in which those behind the end count as `usual`. These take no memory.
+    /// Sets an item, treating items past the end as `implicit`. Those use no memory.
     pub(crate) fn set_sparse(&mut self, number: u32, item: T, usual: T)
     where
         T: Copy + PartialEq,
@@ -67,7 +67,7 @@ impl<T> Pieces<T> {
         }
     }
 
-    /// Bytes behind it, but not behind its items.
+    /// Heap usage in bytes, excluding the items' own allocations.
     pub(crate) fn heap_bytes(&self) -> usize {
         let items: usize = self.pieces.iter().map(Vec::capacity).sum();
         items * size_of::<T>() + self.pieces.capacity() * size_of::<Vec<T>>()

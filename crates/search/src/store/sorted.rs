@@ -1,23 +1,23 @@
-//! Items in an order, with their ranks.
+//! A sorted list with rank queries.
 
 use super::vec_bytes;
 
-/// Items of a chunk. A change moves those behind it, so there are not too many.
+/// Maximum number of items per chunk, which bounds the shifting per update.
 const CHUNK_MAX: usize = 512;
 
-/// Items in an order that the caller knows, in chunks: a search halves first these, then one of them.
+/// A chunked list in a caller-defined order. A lookup binary-searches the chunks, then one chunk.
 ///
-/// A tree of two levels. Its upper one is a vector that a new chunk moves, which is still cheap with
-/// a hundred million items.
+/// Effectively a two-level B-tree. Adding a chunk shifts the root vector, which is still cheap at a
+/// hundred million items.
 #[derive(Debug, Clone)]
 pub(crate) struct Sorted<T> {
-    /// None is empty.
+    /// No chunk is empty.
     chunks: Vec<Vec<T>>,
     len: usize,
     bytes: usize,
 }
 
-/// A place between the items of a [`Sorted`]. It is valid until that changes.
+/// A position in a [`Sorted`]. Valid until the list changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     chunk: usize,
@@ -36,7 +36,7 @@ impl<T: Copy> Sorted<T> {
         self.len
     }
 
-    /// The place behind all items that are before something. The caller's order says which.
+    /// The partition point: the first position at which `is_before` is false.
     pub(crate) fn find(&self, is_before: impl Fn(&T) -> bool) -> Place {
         let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(&is_before));
         match self.chunks.get(chunk) {
@@ -45,7 +45,8 @@ impl<T: Copy> Sorted<T> {
         }
     }
 
-    /// The same, where all items before this place are known to be before it. It is quick if few others are.
+    /// Like `find`, when the result is known to be at or after `from`. Gallops, so it is fast for
+    /// nearby results.
     pub(crate) fn find_from(&self, from: Place, is_before: impl Fn(&T) -> bool) -> Place {
         let items = self.chunks.get(from.chunk).map_or(&[][..], |chunk| &chunk[from.index..]);
         let (mut passed, mut step) = (0, 1);
@@ -60,7 +61,7 @@ impl<T: Copy> Sorted<T> {
         self.find(is_before)
     }
 
-    /// The place behind the item that is behind this one.
+    /// The next position.
     pub(crate) fn after(&self, Place { chunk, index }: Place) -> Place {
         match index + 1 < self.chunks[chunk].len() {
             true => Place { chunk, index: index + 1 },
@@ -68,24 +69,24 @@ impl<T: Copy> Sorted<T> {
         }
     }
 
-    /// The item behind this place.
+    /// The item at a position.
     pub(crate) fn get(&self, place: Place) -> Option<T> {
         self.chunks.get(place.chunk)?.get(place.index).copied()
     }
 
-    /// How many items are before this place.
+    /// Number of items before a position.
     pub(crate) fn rank(&self, place: Place) -> usize {
         self.chunks[..place.chunk].iter().map(Vec::len).sum::<usize>() + place.index
     }
 
-    /// The items behind this place, in order.
+    /// Iterates from a position.
     pub(crate) fn from(&self, place: Place) -> impl Iterator<Item = T> + '_ {
         let first = self.chunks.get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
         let others = self.chunks.get(place.chunk + 1..).unwrap_or_default();
         first.iter().copied().chain(others.iter().flatten().copied())
     }
 
-    /// Puts an item where [`find`](Sorted::find) says that it belongs.
+    /// Inserts an item at a position returned by [`find`](Sorted::find).
     pub(crate) fn insert(&mut self, at: Place, item: T) {
         self.len += 1;
         let at_end = at.chunk == self.chunks.len();
@@ -93,7 +94,7 @@ impl<T: Copy> Sorted<T> {
             self.change_chunks(|chunks| chunks.push(Vec::new()));
         }
         let at = if at_end && at.chunk > 0 && self.chunks.len() == at.chunk {
-            // Ascending items fill their chunks.
+            // Ascending inserts fill chunks completely.
             Place { chunk: at.chunk - 1, index: self.chunks[at.chunk - 1].len() }
         } else {
             at
@@ -116,7 +117,7 @@ impl<T: Copy> Sorted<T> {
         self.change(chunk, |chunk| chunk.insert(index, item));
     }
 
-    /// Removes the item behind this place.
+    /// Removes the item at a position.
     pub(crate) fn remove(&mut self, at: Place) {
         self.len -= 1;
         self.change(at.chunk, |chunk| {
@@ -134,7 +135,7 @@ impl<T: Copy> Sorted<T> {
         }
     }
 
-    /// Puts a chunk and the next together if both have few items, so that there are never many of these.
+    /// Merges a chunk with the next if both are small, to bound the number of chunks.
     fn join(&mut self, chunk: usize) {
         if self.chunks[chunk].len() + self.chunks[chunk + 1].len() > CHUNK_MAX / 2 {
             return;
@@ -158,7 +159,7 @@ impl<T: Copy> Sorted<T> {
         self.bytes += vec_bytes(&self.chunks);
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes
     }

@@ -1,8 +1,8 @@
-//! Many documents at once give the index that they give one by one.
+//! Bulk indexing produces the same index as sequential indexing.
 
 use super::*;
 
-/// Does the last job first: their order must not matter.
+/// Runs jobs in reverse, since their order must not matter.
 struct Backwards;
 
 impl Threads for Backwards {

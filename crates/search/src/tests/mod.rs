@@ -1,4 +1,4 @@
-//! Documents, queries and steps against what Redis Stack answers, and what must hold for all of them.
+//! Indexing, queries and aggregations, checked against Redis Stack and general invariants.
 
 mod bulk;
 mod parts;
@@ -72,7 +72,7 @@ impl Bench {
         }
     }
 
-    /// The number of a document.
+    /// A document's ID.
     pub(crate) fn number(&self, key: &[u8]) -> Option<DocNumber> {
         self.hashes.iter().find(|(hash, _)| hash.key.as_bytes() == key)?.1
     }
@@ -86,7 +86,7 @@ impl Bench {
         Ok(Arc::new(Query::parse(query.as_bytes(), self.index.definition(), &options)?))
     }
 
-    /// How many documents fit, and each with its score, in stretches of this budget.
+    /// Returns the match count and scored matches, using time slices of this budget.
     fn search(&self, query: &str, scorer: Scorer, budget: u32) -> Result<String, SearchError> {
         let mut run = Run::new(&self.index, self.query(query)?, &[], Some(scorer));
         let (mut hits, mut batch) = (Hits::by_score(0, 100), Batch::default());
@@ -99,7 +99,7 @@ impl Bench {
         Ok(hits.finish().iter().map(show).fold(total, |all, one| all + &one))
     }
 
-    /// The rows behind these steps.
+    /// The output rows of an aggregation.
     fn aggregate(&self, query: &str, steps: &str, budget: u32) -> Result<Vec<String>, SearchError> {
         let query = self.query(query)?;
         let definition = self.index.definition();
@@ -131,7 +131,7 @@ impl Bench {
     }
 }
 
-/// A row as the golden file has it: groups show what they lack, documents do not.
+/// Formats a row as in the golden file: null columns are shown for groups but not for documents.
 fn show_row(aggregation: &Aggregation, row: &Row) -> String {
     let named = aggregation.names().iter().zip(&row.values);
     let shown = named.filter(|(_, value)| aggregation.is_grouped() || !value.is_null());
@@ -143,7 +143,7 @@ fn show_row(aggregation: &Aggregation, row: &Row) -> String {
     out.join("|")
 }
 
-/// The documents of `searches.txt`, and the queries behind them.
+/// The documents and queries of `searches.txt`.
 fn golden() -> (Bench, Vec<(&'static str, &'static str)>) {
     let mut lines = include_str!("searches.txt").lines().skip(1);
     let mut bench = Bench::new(lines.next().unwrap());
@@ -189,7 +189,7 @@ fn steps_give_the_rows_of_redis() {
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Scores of Redis Stack, which writes the groups into the index.
+/// Expected scores are from Redis Stack, which expands synonyms at index time.
 #[test]
 fn synonyms_are_found() {
     let mut bench = Bench::new("SCHEMA t TEXT");
@@ -256,7 +256,7 @@ fn words_that_sound_alike_are_found_where_the_field_says_so() {
     }
 }
 
-/// `k1` 1.2, `b` 0.75 and the rarity ln(1 + (N − n + ½) / (n + ½)), as Redis 8 has them.
+/// `k1` = 1.2, `b` = 0.75 and IDF = ln(1 + (N − n + ½) / (n + ½)), as in Redis 8.
 #[test]
 fn bm25_weighs_rarity_frequency_and_length() {
     let mut bench = Bench::new("SCHEMA t TEXT");
@@ -277,7 +277,7 @@ fn near_vectors_come_with_their_distances() {
         "SCHEMA t TEXT n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 h VECTOR HNSW 6 TYPE \
          FLOAT32 DIM 1 DISTANCE_METRIC L2",
     );
-    // Four bytes of ASCII are a float, and each of these is greater than the one before.
+    // Each four ASCII bytes encode a float, in ascending order.
     for (n, vector) in ["AAAA", "AABA", "AACA", "AADA", "AAEA"].iter().enumerate() {
         let word = if n % 2 == 0 { "even" } else { "odd" };
         bench.set(&format!("d{n}"), &format!("t={word}|n={n}|v={vector}|h={vector}")).unwrap();

@@ -1,4 +1,4 @@
-//! Documents on several nodes give the answer of one that has all.
+//! Distributed aggregation returns the same result as a single node.
 
 use proptest::prelude::*;
 
@@ -21,7 +21,7 @@ const STEPS: &[&str] = &[
     "FILTER @n>1000",
 ];
 
-/// The rows of a part, or of all, as the aggregation gives them.
+/// Runs a shard-side or standalone aggregation and returns its rows.
 fn rows(bench: &Bench, query: &str, aggregation: &mut Aggregation) -> Vec<Row> {
     let fields: Vec<_> = aggregation.sources().iter().map(|one| one.field.clone()).collect();
     let fields: Vec<&[u8]> = fields.iter().map(|field| &**field).collect();
@@ -47,7 +47,7 @@ fn nearest(bench: &Bench, query: &str) -> Arc<Query> {
     Query::parse(query.as_bytes(), bench.index.definition(), &options).unwrap().into()
 }
 
-/// Rows to be compared: with their last digits rounded, and lists in order.
+/// Normalizes rows for comparison: rounds numbers and sorts lists.
 fn shown(aggregation: &Aggregation, rows: &[Row]) -> Vec<String> {
     fn show(value: &Value) -> String {
         match value {
@@ -79,12 +79,12 @@ proptest! {
         near in any::<bool>(),
     ) {
         let steps = STEPS[steps];
-        // The last letter of the vector says how far it is away.
+        // The vector's last byte determines its distance.
         let query = if near { "*=>[KNN 9 @v $v AS dist]" } else { "*" };
         let mut all = Bench::new(SCHEMA);
         let mut parts = [SCHEMA; 3].map(Bench::new);
         for (number, (n, m, g, part)) in documents.iter().enumerate() {
-            // Each number once, so that equal rows cannot be cut off differently.
+            // Values are unique, so ties at the limit cannot be broken differently.
             let n = n * 100 + number as u32;
             let vector = format!("A{}BA", char::from(b' ' + number as u8));
             let fields = format!("t=x|n={n}|m={m}|g={g}|v={vector}");

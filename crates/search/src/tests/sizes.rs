@@ -1,4 +1,4 @@
-//! What `FT.INFO` says of memory is what the allocator gave.
+//! The memory usage in `FT.INFO` matches actual allocations.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -6,18 +6,18 @@ use std::cell::Cell;
 
 use super::*;
 
-/// Counts the bytes that each thread has taken and not given back.
+/// Tracks the live allocated bytes per thread.
 struct Counting;
 
 thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-// SAFETY: all is done by the system's allocator.
+// SAFETY: every call is forwarded to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         BYTES.set(BYTES.get() + layout.size() as isize);
-        // SAFETY: the caller's promises are the ones that are wanted.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 

@@ -1,4 +1,4 @@
-//! Answers do not depend on where a query rests, nor on what changes meanwhile.
+//! Results do not depend on where a query yields or on concurrent writes.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn every_budget_gives_the_same_answer() {
     assert_eq!(bench.aggregate("*", steps, 0), want);
 }
 
-/// All documents that a query finds, with changes between its stretches.
+/// Runs a query to completion, applying changes between its time slices.
 fn search_while(
     bench: &mut Bench,
     query: &str,
@@ -55,7 +55,7 @@ fn each_document_is_found_once_while_all_change() {
         for n in 0..300 {
             bench.set(&format!("d{n}"), &format!("t=word first{n}|n={n}|g=a")).unwrap();
         }
-        // Numbers that are free again are given to documents that the query has already passed.
+        // Freed IDs are reused for documents that the query has already visited.
         for n in 0..100 {
             bench.delete(&format!("d{n}"));
         }

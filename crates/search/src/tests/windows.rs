@@ -1,4 +1,4 @@
-//! Reading in windows, and leaving out what cannot be among the first, changes no answer.
+//! Windowed evaluation and top-k pruning do not change results.
 
 use super::*;
 
@@ -19,7 +19,7 @@ const QUERIES: [&str; 15] = [
     "@n:[(10 (60] | sun",
     "@n:[(99 +inf] | @n:[-inf 30]",
     "red (@n:[7 7] | ismissing(@n))",
-    // More parts than a query may have that fits few documents.
+    // Exceeds the node limit for sparse queries.
     "@t:red | @u:red | @t:sea | @u:sea | @t:sun | @u:sun | @t:runs | @u:runs | @t:running | @u:running \
      | @g:{only} | @n:[1 1] | @n:[2 2] | @n:[3 3] | @n:[4 4] | @n:[5 5] | @n:[6 6] | @n:[7 7] | @n:[8 8] | (red sun)",
 ];
@@ -48,7 +48,7 @@ fn locator(number: u64) -> Locator {
     Locator((number % 5) << Locator::PARTITION_SHIFT | number)
 }
 
-/// An index in which some documents have changed and some have gone, and their numbers there.
+/// An index with updated and deleted documents, and their IDs.
 fn filled() -> (Bench, Vec<Option<DocNumber>>) {
     let mut bench = Bench::new("SCHEMA t TEXT u TEXT WEIGHT 2 g TAG n NUMERIC INDEXMISSING");
     let put = |number| bench.index.put(None, locator(number), &hash(number, 0)).ok();
@@ -79,7 +79,7 @@ fn begin(bench: &Bench, query: &str, names: &[&[u8]], is_divided: bool) -> Run {
     run
 }
 
-/// All rows, found one by one.
+/// All rows, from per-document evaluation.
 fn all_rows(bench: &Bench, mut run: Run) -> Batch {
     let mut batch = Batch::default();
     while run.step(&bench.index, 100, &mut batch) {}
@@ -95,7 +95,7 @@ fn windows_give_the_same_rows_and_scores() {
         let is_wanted = |(locator, _): &(Locator, f64)| [1, 4].contains(&locator.partition());
         assert_eq!(want.rows.iter().all(is_wanted), is_divided);
         let (mut run, mut batch) = (begin(&bench, query, &[b"n"], is_divided), Batch::default());
-        // The first stretch ends in the middle of a window.
+        // The first time slice ends in the middle of a window.
         let mut budget = 30;
         while run.step(&bench.index, budget, &mut batch) {
             budget = 600;

@@ -1,4 +1,4 @@
-//! The words of one document, on their way into the postings.
+//! Collects a document's terms for insertion into the posting lists.
 
 use std::ops::Range;
 
@@ -6,24 +6,24 @@ use super::TermKind;
 use super::postings::Posting;
 use crate::definition::{IndexOptions, Language, TextOptions};
 
-/// How much less a stem counts than the word.
+/// Weight of a stem relative to the original word.
 const STEM_WEIGHT: f64 = 0.2;
 
-/// Positions between two texts of a list, so that no phrase is found in both. `SLOP 99` reaches across.
+/// Position gap between array elements, so that phrases cannot span them. `SLOP 99` can.
 const LIST_GAP: u32 = 99;
 
-/// The numbers of the terms that a word has, by their kinds.
+/// A word's term IDs, indexed by term kind.
 pub(super) type Terms = [Option<u32>; TermKind::ALL.len()];
 
-/// The words of one document.
+/// The tokenized text of one document.
 #[derive(Debug)]
 pub(crate) struct Analysis {
     pub(super) language: Language,
     found: Vec<Found>,
-    /// Words of which a term has no number yet, each with its position and field.
+    /// Words with a term that has no ID yet, each with its position and field.
     pub(super) new_words: Vec<(Box<str>, u32, TextOptions)>,
     position: u32,
-    /// Words by their weights.
+    /// Weighted word count.
     pub(crate) length: u32,
 }
 
@@ -36,7 +36,7 @@ struct Found {
     field: u8,
 }
 
-/// How often a word of this weight counts.
+/// The term frequency added by one occurrence with this weight.
 fn frequency(weight: f64) -> u32 {
     (weight as u32).max(1)
 }
@@ -46,12 +46,12 @@ impl Analysis {
         Analysis { language, found: Vec::new(), new_words: Vec::new(), position: 0, length: 0 }
     }
 
-    /// The next text is another one of the same field.
+    /// Starts the next value of a multi-value field.
     pub(crate) fn next_of_list(&mut self) {
         self.position += LIST_GAP;
     }
 
-    /// The next word, with its terms if all have numbers.
+    /// Adds the next word, with its term IDs if all are known.
     pub(super) fn add_word(&mut self, word: &str, terms: Option<Terms>, field: &TextOptions) {
         self.position += 1;
         self.length = self.length.saturating_add(frequency(field.weight));
@@ -61,7 +61,7 @@ impl Analysis {
         }
     }
 
-    /// The empty text, which can be asked for if the field says so. It counts once, and adds nothing to the length.
+    /// Adds the empty term for `INDEXEMPTY`. It has frequency 1 and does not add to the length.
     pub(crate) fn add_empty(&mut self, field: &TextOptions) {
         self.position += 1;
         let field = TextOptions { weight: 1.0, phonetic: false, ..field.clone() };
@@ -77,20 +77,20 @@ impl Analysis {
         }
     }
 
-    /// To be called when terms have been added, and before they are read.
+    /// Call after adding terms and before reading them.
     pub(crate) fn sort(&mut self) {
-        // This way of sorting is quick where most are in order already.
+        // The stable sort is fast on mostly sorted input.
         self.found.sort();
     }
 
-    /// How often its most frequent term is in it.
+    /// The document's highest term frequency.
     pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
         let each =
             self.found.chunk_by(is_same_term).map(|same| posting(0, same, options).frequency);
         each.max().unwrap_or(0)
     }
 
-    /// The numbers of its terms among these, as often as it has them.
+    /// The document's term IDs in this range, once per occurrence.
     pub(super) fn terms(
         &self,
         kind: TermKind,
@@ -99,7 +99,7 @@ impl Analysis {
         self.within(kind, terms).iter().map(|found| found.term)
     }
 
-    /// Calls with number, posting and positions for each of its terms among these.
+    /// Calls `take` with the ID, posting and positions of each term in this range.
     pub(super) fn postings(
         &self,
         (kind, terms): (TermKind, &Range<u32>),

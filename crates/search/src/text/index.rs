@@ -1,4 +1,4 @@
-//! Which words are in which documents.
+//! The inverted index.
 
 use roaring::RoaringBitmap;
 
@@ -11,23 +11,24 @@ use crate::expand::Trigrams;
 use crate::index::Job;
 use crate::store::{Dictionary, Pieces, vec_bytes};
 
-/// Bytes that a word has at least for its stem to be kept.
+/// Minimum word length for stemming, in bytes.
 const STEMMED_BYTES_MIN: usize = 4;
 
-/// Documents whose words show how to share out the terms.
+/// Number of documents sampled to partition the terms among jobs.
 const SAMPLED_DOCUMENTS: usize = 8;
 
-/// Of a longer document, the first would have left the cache again when their turn comes.
+/// Prefetch limit per document. With more, the first terms would be evicted from the cache before
+/// use.
 const PREFETCHED_TERMS: usize = 512;
 
-/// What a term stands for. Each kind has a dictionary, so they cannot be confused.
+/// The kind of a term. Each kind has its own dictionary, so they cannot collide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TermKind {
-    /// A word as it was written, in lower case.
+    /// The lowercased word.
     Word,
-    /// What is left of it without its ending, if that is something else.
+    /// The word's stem, if it differs.
     Stem,
-    /// A code for how it sounds.
+    /// The word's phonetic code.
     Sound,
 }
 
@@ -35,7 +36,7 @@ impl TermKind {
     pub(super) const ALL: [TermKind; 3] = [TermKind::Word, TermKind::Stem, TermKind::Sound];
 }
 
-/// Terms with their postings.
+/// A term dictionary and its posting lists.
 #[derive(Debug)]
 struct Vocabulary {
     terms: Dictionary,
@@ -43,7 +44,7 @@ struct Vocabulary {
     trigrams: Option<Trigrams>,
 }
 
-/// The words of all text fields of an index.
+/// The inverted index over all text fields.
 #[derive(Debug)]
 pub(crate) struct TextIndex {
     words: Vocabulary,
@@ -51,19 +52,19 @@ pub(crate) struct TextIndex {
     sounds: Vocabulary,
     records: u64,
     postings_bytes: usize,
-    /// By word, in the language of the index: 0 if it is not known, 1 if there is no other stem, or two more
-    /// than the stem's number.
+    /// Stem cache for the index's default language, by word ID: 0 if not computed, 1 if the word is
+    /// its own stem, otherwise the stem's ID plus two.
     stems_of: Pieces<u32>,
 }
 
-/// The postings of a range of terms. Several can be written side by side.
+/// The posting lists of a range of terms. Disjoint ranges can be written in parallel.
 struct TermRange<'v> {
     kind: TermKind,
     first: u32,
     postings: &'v mut [Postings],
 }
 
-/// By how much postings have grown.
+/// The change in posting count and size.
 #[derive(Debug, Clone, Copy, Default)]
 struct Growth {
     records: u64,
@@ -87,7 +88,7 @@ impl TextIndex {
         }
     }
 
-    /// Finds the words of a text, which is the next one of a document.
+    /// Tokenizes a document's next text value.
     pub(crate) fn read(
         &self,
         analysis: &mut Analysis,
@@ -104,7 +105,7 @@ impl TextIndex {
         }
     }
 
-    /// The terms of a word, if all have numbers.
+    /// A word's term IDs, if all exist.
     fn known_terms(
         &self,
         word: &str,
@@ -130,7 +131,7 @@ impl TextIndex {
         Some([Some(term), stem, sound])
     }
 
-    /// Gives numbers to the terms of a document that have none.
+    /// Assigns IDs to a document's new terms.
     pub(crate) fn add_terms(&mut self, analysis: &mut Analysis, definition: &Definition) {
         if analysis.new_words.is_empty() {
             return;
@@ -150,13 +151,13 @@ impl TextIndex {
         analysis.sort();
     }
 
-    /// The number of a word's stem, if that is something else.
+    /// The ID of a word's stem, if it differs from the word.
     fn find_stem(&mut self, word: &str, language: Language) -> Option<u32> {
         let stem = language.stem(word);
         (stem != word).then(|| self.stems.find_or_add(stem.as_bytes()))
     }
 
-    /// The same, found out once.
+    /// Like `find_stem`, but cached.
     fn known_stem(&mut self, term: u32, word: &str, language: Language) -> Option<u32> {
         match *self.stems_of.entry(term, || 0) {
             0 => {
@@ -168,13 +169,13 @@ impl TextIndex {
         }
     }
 
-    /// Notes under a document's number what was read of it. All its terms have numbers.
+    /// Adds a document to the posting lists. All its terms must have IDs.
     pub(crate) fn insert(&mut self, doc: u32, analysis: &Analysis, options: IndexOptions) {
         let growths = self.ranges().map(|range| range.insert([(doc, analysis)], options));
         growths.into_iter().for_each(|growth| self.grow(growth));
     }
 
-    /// The same for many documents, in about so many jobs for each kind of terms. The caller has them done.
+    /// Inserts many documents, in about `parts` jobs per term kind. `run` executes the jobs.
     pub(crate) fn insert_all(
         &mut self,
         documents: &[(u32, Analysis)],
@@ -219,19 +220,19 @@ impl TextIndex {
         self.postings_bytes = self.postings_bytes.wrapping_add_signed(growth.bytes);
     }
 
-    /// The documents with a term.
+    /// A term's posting list.
     pub(crate) fn postings(&self, kind: TermKind, term: &[u8]) -> Option<&Postings> {
         let vocabulary = self.vocabulary(kind);
         Some(&vocabulary.postings[vocabulary.terms.find(term)? as usize])
     }
 
-    /// All words, in order.
+    /// The word dictionary and its trigram index.
     pub(crate) fn words(&self) -> (&Dictionary, Option<&Trigrams>) {
         (&self.words.terms, self.words.trigrams.as_ref())
     }
 
-    /// Removes these documents from the terms behind a place. Stops after so many postings, and tells
-    /// where to go on, if there is more.
+    /// Removes deleted documents from the posting lists, starting at `from`. Stops after `budget`
+    /// postings and returns the resume position if work remains.
     pub(crate) fn sweep(
         &mut self,
         gone: &RoaringBitmap,
@@ -239,7 +240,7 @@ impl TextIndex {
         budget: &mut u32,
     ) -> Option<SweepPlace> {
         let SweepPlace { mut kind, mut term } = from;
-        // Numbers of words and stems may get another meaning.
+        // Word and stem IDs may be reused, which invalidates the cache.
         self.stems_of = Pieces::default();
         loop {
             let vocabulary = self.vocabulary_mut(kind);
@@ -268,17 +269,17 @@ impl TextIndex {
         }
     }
 
-    /// How many terms there are.
+    /// Number of terms.
     pub(crate) fn terms(&self) -> usize {
         self.words.terms.len() + self.stems.terms.len() + self.sounds.terms.len()
     }
 
-    /// How many pairs of a term and a document.
+    /// Number of postings.
     pub(crate) fn records(&self) -> u64 {
         self.records
     }
 
-    /// Bytes of terms, and bytes of postings.
+    /// Heap usage of the dictionaries and of the posting lists, in bytes.
     pub(crate) fn heap_bytes(&self) -> (usize, usize) {
         let all = [&self.words, &self.stems, &self.sounds].map(Vocabulary::heap_bytes);
         (all.iter().sum::<usize>() + self.stems_of.heap_bytes(), self.postings_bytes)
@@ -301,7 +302,7 @@ impl TextIndex {
     }
 }
 
-/// Where a sweep goes on.
+/// The resume position of a sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SweepPlace {
     kind: TermKind,

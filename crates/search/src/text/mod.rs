@@ -1,4 +1,4 @@
-//! `TEXT` fields: words, their stems, and where they stand.
+//! `TEXT` fields: tokenization, stemming and the inverted index.
 
 mod analysis;
 mod index;

@@ -1,12 +1,13 @@
-//! In which documents a word is, how often, in which fields, and where.
+//! Posting lists: a term's documents, frequencies, fields and positions.
 //!
-//! Documents ascend. They lie in blocks, so that a reader can skip, and a late one moves little:
+//! Postings are sorted by document ID and stored in blocks, so readers can skip and an out-of-order
+//! insert rewrites little:
 //!
 //! ```text
-//! entry = change of the document × 4 + flags, [frequency, fields], [bytes of positions], positions
+//! entry = document ID delta × 4 + flags, [frequency, fields], [bytes of positions], positions
 //! flags: 1 = frequency and fields as in the first entry of the block, 2 = one position
 //! ```
-//! All are numbers of 7 bits a byte. Positions count from the one before.
+//! All numbers are varints. Positions are delta-encoded.
 
 use std::hint::select_unpredictable;
 use std::ops::Range;
@@ -17,31 +18,31 @@ use smallvec::SmallVec;
 
 use crate::store::vec_bytes;
 
-/// Documents of a block.
+/// Maximum number of postings per block.
 const BLOCK_MAX: u16 = 128;
 
-/// Bytes that an entry has at most, unless the word is in the document very often.
+/// Typical upper bound on an entry's size, exceeded if the term has many positions.
 const ENTRY_BYTES_LIKELY: usize = 8;
 
 const SAME_SHAPE: u64 = 1;
 const ONE_POSITION: u64 = 2;
 
-/// A word in a document.
+/// A term's occurrence in a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Posting {
     pub(crate) doc: u32,
-    /// How often, by the weights of the fields.
+    /// Term frequency, weighted by field.
     pub(crate) frequency: u32,
     /// A bit for each text field.
     pub(crate) fields: u128,
 }
 
-/// A posting for a reader who wants some fields. It is small enough for the registers of a processor.
+/// A posting with its field mask reduced to a flag, so that it fits in CPU registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Brief {
     pub(crate) doc: u32,
     pub(crate) frequency: u32,
-    /// Whether the word is in one of these fields.
+    /// Whether the term occurs in one of the requested fields.
     pub(crate) is_wanted: bool,
 }
 
@@ -52,7 +53,7 @@ impl Posting {
     }
 }
 
-/// A posting with its positions as they are written.
+/// A posting and its encoded positions.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Entry<'b> {
     pub(crate) posting: Posting,
@@ -60,7 +61,7 @@ pub(crate) struct Entry<'b> {
 }
 
 impl<'b> Entry<'b> {
-    /// Where the word stands, ascending.
+    /// The term's positions, ascending.
     pub(crate) fn positions(&self) -> impl Iterator<Item = u32> + Clone + use<'b> {
         let mut rest = self.positions;
         let mut last = 0;
@@ -74,7 +75,7 @@ impl<'b> Entry<'b> {
     }
 }
 
-/// All documents with a word.
+/// A term's posting list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Postings {
     blocks: Vec<Block>,
@@ -90,13 +91,13 @@ struct Block {
 }
 
 impl Postings {
-    /// In how many documents the word is, with those that are gone and not swept yet.
+    /// Document frequency, including deleted documents not yet swept.
     pub(crate) fn len(&self) -> u32 {
         self.len
     }
 
-    /// Has the processor fetch what [`insert`](Postings::insert) needs. Each of these steps reads what the one before
-    /// has fetched, so it pays to take them for many words together.
+    /// Prefetch stages for [`insert`](Postings::insert). Each reads what the previous one fetched,
+    /// so run each stage over many terms at once.
     pub(crate) const PREFETCHES: [fn(&Postings); 3] = [
         |postings| prefetch((&raw const *postings).cast()),
         |postings| {
@@ -109,7 +110,7 @@ impl Postings {
         },
     ];
 
-    /// Notes the word in a document that has none of this word yet. Tells how many bytes more there are.
+    /// Adds a posting for a document not yet in the list. Returns the change in heap bytes.
     pub(crate) fn insert(&mut self, posting: Posting, positions: &[u32]) -> isize {
         self.len += 1;
         let mut encoded = SmallVec::<[u8; 32]>::new();
@@ -128,7 +129,7 @@ impl Postings {
                 Some(block) if block.count < BLOCK_MAX => block.push(entry),
                 last => {
                     let full = last.map_or(0, Block::shrink);
-                    // Most words are in few documents: these need one block only.
+                    // Most terms are rare and need only one block.
                     if self.blocks.is_empty() {
                         self.blocks.reserve_exact(1);
                     }
@@ -142,7 +143,7 @@ impl Postings {
         changed + vec_bytes(&self.blocks) as isize - before as isize
     }
 
-    /// A number that is used again belongs among older ones.
+    /// Inserts out of order, as needed for a reused document ID.
     fn insert_late(&mut self, at: usize, entry: Entry<'_>) -> isize {
         let old = std::mem::replace(&mut self.blocks[at], Block::of(&[entry]));
         let mut entries: Vec<Entry<'_>> = old.entries().collect();
@@ -159,8 +160,9 @@ impl Postings {
         added as isize - vec_bytes(&old.bytes) as isize
     }
 
-    /// Removes these documents. Tells how many postings went, and how many bytes more there are: a block that loses
-    /// its first posting may grow, since the others are short if they are like the first.
+    /// Removes these documents. Returns the number of removed postings and the change in heap
+    /// bytes. A block that loses its first posting may grow, since the others are encoded relative
+    /// to it.
     pub(crate) fn sweep(&mut self, gone: &RoaringBitmap) -> (u32, isize) {
         let (len, bytes) = (self.len, self.heap_bytes());
         self.blocks.retain_mut(|block| {
@@ -182,13 +184,13 @@ impl Postings {
         (len - self.len, self.heap_bytes() as isize - bytes as isize)
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let blocks = self.blocks.iter().map(|block| vec_bytes(&block.bytes));
         vec_bytes(&self.blocks) + blocks.sum::<usize>()
     }
 
-    /// Reads from the first document on.
+    /// Returns a reader positioned at the first posting.
     pub(crate) fn reader(&self) -> Reader<'_> {
         let mut reader = Reader { blocks: &self.blocks, rest: &[], first: None, current: None };
         reader.open();
@@ -197,7 +199,7 @@ impl Postings {
 }
 
 impl Block {
-    /// A block with these entries, of which there is one at least.
+    /// Builds a block from at least one entry.
     fn of(entries: &[Entry<'_>]) -> Block {
         let first = entries[0].posting.doc;
         let mut block = Block { first, last: first, count: 0, bytes: Vec::new() };
@@ -208,12 +210,12 @@ impl Block {
         block
     }
 
-    /// Appends an entry with a higher document. Tells how many bytes more there are.
+    /// Appends an entry with a higher document ID. Returns the change in heap bytes.
     fn push(&mut self, entry: Entry<'_>) -> isize {
         let before = vec_bytes(&self.bytes);
         let first =
             (self.count > 0).then(|| read_entry(&mut &self.bytes[..], self.first, None).posting);
-        // Most blocks never become full, and one that doubles would be a quarter empty.
+        // Most blocks never fill up, and doubling would waste a quarter on average.
         if self.bytes.capacity() - self.bytes.len() < ENTRY_BYTES_LIKELY {
             self.bytes.reserve_exact(ENTRY_BYTES_LIKELY.max(self.bytes.len() / 4));
         }
@@ -223,7 +225,7 @@ impl Block {
         vec_bytes(&self.bytes) as isize - before as isize
     }
 
-    /// Nothing will be appended.
+    /// Releases the spare capacity of a full block.
     fn shrink(&mut self) -> isize {
         let before = vec_bytes(&self.bytes);
         self.bytes.shrink_to_fit();
@@ -244,10 +246,10 @@ impl Block {
     }
 }
 
-/// Reads postings in the order of documents.
+/// Reads postings in document order.
 #[derive(Debug, Clone)]
 pub(crate) struct Reader<'i> {
-    /// From the one that is being read.
+    /// The current block and all later ones.
     blocks: &'i [Block],
     rest: &'i [u8],
     first: Option<Posting>,
@@ -255,12 +257,12 @@ pub(crate) struct Reader<'i> {
 }
 
 impl<'i> Reader<'i> {
-    /// The posting where the reader stands.
+    /// The current posting.
     pub(crate) fn current(&self) -> Option<&Entry<'i>> {
         self.current.as_ref()
     }
 
-    /// The first document from this one on.
+    /// Advances to the first document at or after `target`.
     pub(crate) fn seek(&mut self, target: u32) -> Option<u32> {
         while let Some(Entry { posting: Posting { doc, .. }, .. }) = self.current {
             if doc >= target {
@@ -278,7 +280,8 @@ impl<'i> Reader<'i> {
         None
     }
 
-    /// Calls for the postings of these documents, and stands behind them then. `wanted` has a bit for each field.
+    /// Calls `each` for the postings in `docs` and advances past them. `field_mask` selects the
+    /// fields.
     #[inline]
     pub(crate) fn each(&mut self, docs: Range<u32>, wanted: u128, mut each: impl FnMut(Brief)) {
         self.seek(docs.start);
@@ -306,7 +309,7 @@ impl<'i> Reader<'i> {
         }
     }
 
-    /// Begins the first of its blocks.
+    /// Starts reading the first remaining block.
     fn open(&mut self) {
         self.current = self.blocks.first().map(|block| {
             self.rest = &block.bytes;
@@ -316,7 +319,7 @@ impl<'i> Reader<'i> {
     }
 }
 
-/// Reads an entry. `first` is the block's first one, if there are others.
+/// Decodes an entry. `first` is the block's first posting, unless that is being decoded.
 #[inline(always)]
 fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> Entry<'b> {
     let head = read_number(input);
@@ -338,8 +341,8 @@ fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> En
     Entry { posting, positions }
 }
 
-/// Reads an entry in which each number is one byte, as for frequent words, and no other. There is no branch by the
-/// flags: nobody can guess them. `wanted` are the first fields.
+/// Fast path for entries whose varints are all one byte, as is typical of frequent terms. Does not
+/// branch on the flags, which are unpredictable. `field_mask` holds the low field bits.
 #[inline(always)]
 fn read_short(input: &mut &[u8], last: u32, first: Brief, wanted: u8) -> Option<Brief> {
     let &[head, frequency, fields, behind] = input.first_chunk()?;
@@ -409,7 +412,7 @@ fn write_number(out: &mut impl Extend<u8>, mut number: u64) {
     out.extend([number as u8]);
 }
 
-/// Bits of fields. The first six are in one byte, which is enough for nearly all indexes.
+/// Decodes a field mask. The first six fields fit in one byte, which covers nearly all indexes.
 #[inline]
 fn read_fields(input: &mut &[u8]) -> u128 {
     let low = read_number(input);

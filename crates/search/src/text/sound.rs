@@ -1,10 +1,10 @@
-//! How words sound.
+//! Phonetic encoding.
 
 use rphonetic::DoubleMetaphone;
 
-/// A code that words have in common which sound alike in English: double metaphone, with four letters.
+/// A word's Double Metaphone code, of up to four letters.
 ///
-/// Words with other letters than those of ASCII have none: the rules do not know them.
+/// Returns `None` unless the word consists of ASCII letters, since the rules cover no others.
 pub(crate) fn sound(word: &str) -> Option<Box<str>> {
     if !word.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return None;
@@ -19,7 +19,7 @@ mod tests {
 
     use super::*;
 
-    /// The codes of Redis Stack.
+    /// Expected codes are from Redis Stack.
     #[test]
     fn words_that_sound_alike_have_a_code() {
         for (word, want) in [
@@ -38,7 +38,7 @@ mod tests {
     }
 
     proptest! {
-        /// Other people's code reads what clients write.
+        /// A third-party crate processes untrusted input here.
         #[test]
         fn no_word_is_too_strange(word in "[a-z]{0,12}|[aeioucghkpstwxyz]{0,8}") {
             sound(&word);

@@ -1,16 +1,16 @@
-//! Words that are too frequent to be searched for.
+//! Stop words.
 
 /// Words that are not indexed, in lower case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StopWords {
-    /// In order.
+    /// Sorted.
     words: Vec<Box<str>>,
-    /// The [bits](bit) of all of them. Most other words have another one, and need not be compared.
+    /// A Bloom filter of the words' [bits](bit), which rejects most other words without a search.
     bits: u128,
     custom: bool,
 }
 
-/// What stands in most English texts. Ascending.
+/// The default English stop words, sorted.
 const ENGLISH: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
     "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
@@ -24,7 +24,7 @@ impl Default for StopWords {
 }
 
 impl StopWords {
-    /// These words instead of the English ones.
+    /// Creates a custom list that replaces the default.
     pub fn new(words: &[&[u8]]) -> StopWords {
         let lower = |word: &&[u8]| String::from_utf8_lossy(word).to_lowercase().into();
         let mut words: Vec<Box<str>> = words.iter().map(lower).collect();
@@ -37,19 +37,19 @@ impl StopWords {
         StopWords { bits: words.iter().fold(0, |bits, word| bits | bit(word)), words, custom }
     }
 
-    /// Whether this word, in lower case, is one of them.
+    /// Whether a lowercase word is a stop word.
     pub fn contains(&self, word: &str) -> bool {
         self.bits & bit(word) != 0
             && self.words.binary_search_by(|known| (**known).cmp(word)).is_ok()
     }
 
-    /// The words, if they are not the English ones.
+    /// The words, if the list is custom.
     pub fn custom(&self) -> Option<&[Box<str>]> {
         self.custom.then_some(&self.words)
     }
 }
 
-/// One of 128, by the length of a word and its first byte.
+/// Hashes a word's length and first byte to one of 128 bits.
 fn bit(word: &str) -> u128 {
     let first = usize::from(word.bytes().next().unwrap_or(0));
     1 << (word.len().min(7) * 16 + first % 16)

@@ -1,13 +1,13 @@
-//! Cuts texts into words.
+//! The tokenizer.
 
 use crate::definition::Language;
 
-/// Bytes of a word that count. What follows is left out, in queries too.
+/// Words are truncated to this length, in queries too.
 const WORD_BYTES_MAX: usize = 128;
 
-/// Whether this ends a word, unless a backslash stands before it.
+/// Whether this byte separates words unless escaped.
 ///
-/// Redis joins the words at both sides of a line break, which nobody wants.
+/// Unlike Redis, which joins the words around a line break, this treats it as a separator.
 pub(crate) fn is_separator(byte: u8) -> bool {
     byte.is_ascii_control()
         || byte == b' '
@@ -19,19 +19,19 @@ fn is_han(letter: char) -> bool {
     matches!(letter, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}')
 }
 
-/// Whether this is a sign outside ASCII, such as the Chinese comma.
+/// Whether this is non-ASCII punctuation, such as the Chinese comma.
 fn is_wide_sign(letter: char) -> bool {
     !letter.is_ascii() && !letter.is_alphanumeric()
 }
 
-/// The words of a text, in lower case.
+/// Splits text into lowercase words.
 pub(crate) struct Words<'t> {
     text: &'t str,
     rest: &'t str,
     word: String,
-    /// Bytes of the last word as it was written.
+    /// Length of the last word in the source text, in bytes.
     written: usize,
-    /// Chinese has no spaces. Each character is a word then, so no dictionary is needed.
+    /// Chinese has no spaces. Each character is a token, so no segmentation dictionary is needed.
     is_chinese: bool,
 }
 
@@ -40,12 +40,12 @@ impl<'t> Words<'t> {
         Words { text, rest: text, word: String::new(), written: 0, is_chinese: false }
     }
 
-    /// The words of a text in this language.
+    /// Creates a tokenizer for this language.
     pub(crate) fn of(text: &'t str, language: Language) -> Words<'t> {
         Words { is_chinese: language == Language::Chinese, ..Words::new(text) }
     }
 
-    /// Where the last word begins and ends in the text.
+    /// The byte range of the last word.
     pub(crate) fn span(&self) -> (usize, usize) {
         let end = self.text.len() - self.rest.len();
         (end - self.written, end)
@@ -69,7 +69,7 @@ impl<'t> Words<'t> {
             let (word, rest) = self.rest.split_at(end);
             (self.rest, self.written) = (rest, end);
             normalize(word, &mut self.word);
-            // A single backslash is nothing.
+            // A lone backslash unescapes to an empty word.
             if !self.word.is_empty() {
                 return Some(&self.word);
             }
@@ -77,7 +77,7 @@ impl<'t> Words<'t> {
     }
 }
 
-/// Where the word ends with which this text begins.
+/// End offset of the text's first word.
 fn word_end(letters: &str, is_chinese: bool) -> usize {
     let (text, mut at) = (letters.as_bytes(), 0);
     let ends = |letter: char| is_han(letter) || is_wide_sign(letter);
@@ -94,7 +94,7 @@ fn word_end(letters: &str, is_chinese: bool) -> usize {
     at.min(text.len())
 }
 
-/// A word as it is compared: in lower case, without the backslashes that protect its signs.
+/// Lowercases, unescapes and truncates a word.
 pub(crate) fn normalize(word: &str, out: &mut String) {
     out.clear();
     let mut escaped = false;
@@ -124,7 +124,8 @@ mod tests {
         std::iter::from_fn(|| words.next().map(str::to_owned)).collect()
     }
 
-    /// The oracle's words, but for line breaks and letters outside ASCII, which it leaves as they are.
+    /// Matches Redis Stack, except for line breaks and non-ASCII letters, which it leaves
+    /// unchanged.
     #[test]
     fn texts_are_cut_as_in_redis() {
         for (text, want) in [

@@ -8,24 +8,24 @@ use slotward_types::prefetch;
 /// The highest layer.
 const LEVEL_MAX: u32 = 15;
 
-/// A search keeps this many times fewer rows in the upper layers than at the bottom. To keep just one is not enough:
-/// among many clusters it ends in a wrong one, and the links at the bottom seldom lead out of a cluster.
+/// Divisor of the beam width in the upper layers. A width of one is not enough: on clustered data
+/// the search ends in the wrong cluster, which layer 0 links rarely leave.
 const SEARCH_NARROWING: usize = 3;
-/// The same for the search for a new row's neighbours, which keeps many more.
+/// The divisor during insertion, which uses a much wider beam.
 const BUILD_NARROWING: usize = 12;
 
-/// How far rows are from each other.
+/// Distances between rows.
 pub(super) trait Space {
     fn between(&self, a: u32, b: u32) -> f64;
-    /// How far rows are from this one.
+    /// A search target for this row's vector.
     fn target_at(&self, row: u32) -> Box<dyn Target + '_>;
 }
 
-/// Links between rows.
+/// The adjacency lists of all layers.
 #[derive(Debug, Clone)]
 pub(super) struct Graph {
     links_max: usize,
-    /// Links of layer 0, their count first.
+    /// Layer 0 links, prefixed with their count.
     base: Rows<u32>,
     /// Links of the layers above, by row.
     upper: Vec<Box<[Vec<u32>]>>,
@@ -34,7 +34,7 @@ pub(super) struct Graph {
     seed: u64,
 }
 
-/// Where a new row belongs.
+/// The neighbours found for a new row.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(super) row: u32,
@@ -42,16 +42,16 @@ pub(crate) struct Place {
     layers: Vec<Neighbours>,
 }
 
-/// The rows of one layer that are near a new one.
+/// A new row's neighbour candidates in one layer.
 #[derive(Debug)]
 struct Neighbours {
     found: Vec<Neighbour>,
-    /// Those of them that it is to be linked with.
+    /// The candidates selected for linking.
     chosen: Vec<Neighbour>,
 }
 
 impl Place {
-    /// The rows that were found, with their distances from the new one.
+    /// All candidates, with their distances from the new row.
     pub(super) fn nears(&self) -> impl Iterator<Item = &Neighbour> {
         self.layers.iter().flat_map(|neighbours| &neighbours.found)
     }
@@ -69,8 +69,8 @@ impl Graph {
 
     // --- searching
 
-    /// The rows nearest to something that are accepted, as well as the graph finds them. Keeps so many on
-    /// the way, and looks at no more than `looks` closely: with few that are accepted it would see all.
+    /// Returns the approximate nearest accepted rows, with beam width `keep`. `visit_budget` bounds
+    /// the work: with a selective filter the search would otherwise visit every row.
     pub(super) fn search(
         &self,
         target: &dyn Target,
@@ -89,9 +89,10 @@ impl Graph {
         found
     }
 
-    // --- growing
+    // --- insertion
 
-    /// Looks for the neighbours of a row that is not in the graph. That is most of the work, and changes nothing.
+    /// Finds the neighbours of an unlinked row. This is the expensive part of insertion, and is
+    /// read-only.
     pub(super) fn place(
         &self,
         row: u32,
@@ -116,18 +117,18 @@ impl Graph {
         place
     }
 
-    /// In how many layers a new row meets others.
+    /// Number of layers that a new row shares with existing rows.
     fn layers_with_others(&self, row: u32) -> usize {
         self.entry.map_or(0, |entry| self.new_level(row).min(self.level(entry)) + 1)
     }
 
-    /// Whether a place that was found earlier still has neighbours in each layer that needs them.
+    /// Whether an earlier placement still covers exactly the required layers.
     pub(super) fn fits(&self, place: &Place) -> bool {
         place.layers.len() == self.layers_with_others(place.row)
     }
 
-    /// Takes up a row that is new, or that comes back under its number, and links it. Its place fits, and the rows
-    /// there are in the graph.
+    /// Inserts and links a new or reused row. The placement must be current, and its rows must be
+    /// in the graph.
     pub(super) fn insert(&mut self, place: &Place, space: &(impl Space + ?Sized)) {
         let (row, level) = (place.row, self.new_level(place.row));
         let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
@@ -147,8 +148,8 @@ impl Graph {
         }
     }
 
-    /// In how many layers above the lowest a row is: from its number, so that runs can be repeated. With 16
-    /// links, each layer has a 16th of the rows of the one below.
+    /// A row's top layer, derived from its number for reproducibility. With 16 links, each layer
+    /// has 1/16 of the rows of the one below.
     fn new_level(&self, row: u32) -> usize {
         let mixed = (u64::from(row) ^ self.seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
@@ -156,9 +157,9 @@ impl Graph {
             as usize
     }
 
-    // --- shrinking
+    // --- removal
 
-    /// Takes a row out and links its neighbours with each other.
+    /// Removes a row and reconnects its neighbours.
     pub(super) fn remove(&mut self, row: u32, space: &(impl Space + ?Sized)) {
         for layer in 0..=self.level(row) {
             hnsw::disconnect(self, row, layer, |_, a, b| space.between(a, b));
@@ -171,17 +172,17 @@ impl Graph {
         }
     }
 
-    /// Whether it is not known where searches begin.
+    /// Whether the graph lacks an entry point.
     pub(super) fn has_no_entry(&self) -> bool {
         self.entry.is_none()
     }
 
-    /// Begins searches at the highest of these rows, which are all that are linked.
+    /// Sets the entry point to the highest-level row. `rows` must be all linked rows.
     pub(super) fn enter(&mut self, rows: impl Iterator<Item = u32>) {
         self.entry = rows.max_by_key(|row| (self.level(*row), Reverse(*row)));
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         let upper = self.upper.capacity() * size_of::<Box<[Vec<u32>]>>();
         self.base.heap_bytes() + upper + self.upper_bytes

@@ -1,10 +1,11 @@
 //! `VECTOR` fields.
 //!
-//! A new vector is only noted. Whoever has time links it into the graph with [`VectorField::link`]; until
-//! then a search looks at it one by one. So writers do not wait, and nothing is missing. Many are linked side by
-//! side: [`VectorField::place`] only reads, and [`VectorField::link_at`] is short.
+//! A new vector is only stored. Background work links it into the graph with [`VectorField::link`];
+//! until then, searches check it by brute force. Writers therefore do not block, and no vector is
+//! missed. Linking can be parallelized: [`VectorField::place`] is read-only, and
+//! [`VectorField::link_at`] is short.
 //!
-//! A JSON document can have several vectors. It is as far away as the nearest of them.
+//! A JSON document can have several vectors. Its distance is that of the nearest one.
 
 mod graph;
 mod number;
@@ -23,29 +24,29 @@ use crate::store::vec_bytes;
 use graph::{Graph, Place};
 use space::Vectors;
 
-/// In place of a document, for a row without one.
+/// The document ID of an unused row.
 const NONE: u32 = u32::MAX;
 
-/// The vectors of documents, and what finds near ones.
+/// A field's vectors and their nearest-neighbour index.
 #[derive(Debug)]
 pub(crate) struct VectorField {
     options: VectorOptions,
     vectors: Box<dyn Vectors>,
-    /// By row.
+    /// The document ID of each row.
     docs: Vec<u32>,
-    /// By document: one more than its first row, 0 for none.
+    /// Per document: its first row plus one, or 0 for none.
     rows: Vec<u32>,
-    /// The other rows of documents that have several.
+    /// The remaining rows of multi-vector documents.
     more: BTreeMap<u32, Box<[u32]>>,
     free: Vec<u32>,
     graph: Option<Graph>,
     /// Rows that are not in the graph yet.
     unlinked: BTreeSet<u32>,
-    /// How many rows were ever removed.
+    /// Total number of removals, used to detect stale placements.
     removals: u64,
 }
 
-/// Where a new vector belongs in the graph, as that was at some time.
+/// A placement and the removal count when it was computed.
 #[derive(Debug)]
 pub(crate) struct Placed {
     place: Place,
@@ -71,12 +72,12 @@ impl VectorField {
         }
     }
 
-    /// How many vectors there are.
+    /// Number of vectors.
     pub(crate) fn len(&self) -> usize {
         self.docs.len() - self.free.len()
     }
 
-    /// These numbers as a vector.
+    /// Encodes numbers in the field's element type.
     pub(crate) fn encode(&self, numbers: &[f64]) -> Vec<u8> {
         self.vectors.encode(numbers)
     }
@@ -90,7 +91,7 @@ impl VectorField {
         self.row(doc).into_iter().chain(self.more.get(&doc).into_iter().flatten().copied())
     }
 
-    /// Gives a document these vectors, one after the other, instead of what it had.
+    /// Replaces a document's vectors, given concatenated.
     pub(crate) fn set(&mut self, doc: u32, vectors: Option<&[u8]>) {
         let vectors = vectors.unwrap_or_default().chunks(self.options.bytes());
         let is_kept = |(row, vector)| self.vectors.is_at(row, vector);
@@ -104,7 +105,7 @@ impl VectorField {
         self.give_rows(doc, &rows);
     }
 
-    /// A document has another number now. Its vectors stay where they are in the graph.
+    /// Moves a document's vectors to a new ID without changing the graph.
     pub(crate) fn renumber(&mut self, was: u32, is: u32) {
         let rows = self.take_rows(was);
         self.give_rows(is, &rows);
@@ -157,37 +158,37 @@ impl VectorField {
         }
     }
 
-    /// How many vectors wait for [`link`](VectorField::link).
+    /// Number of vectors waiting for [`link`](VectorField::link).
     pub(crate) fn unlinked(&self) -> usize {
         self.unlinked.len()
     }
 
-    /// Their rows.
+    /// The unlinked rows.
     pub(crate) fn unlinked_rows(&self) -> impl Iterator<Item = u32> {
         self.unlinked.iter().copied()
     }
 
-    /// Takes one new vector into the graph. Says whether there was one.
+    /// Links one pending vector. Returns whether there was one.
     pub(crate) fn link(&mut self) -> bool {
         let placed = self.unlinked.first().and_then(|row| self.place(*row));
         placed.is_some_and(|placed| self.link_at(&placed))
     }
 
-    /// Finds where the vector of a row belongs, if it waits to be linked.
+    /// Finds a row's neighbours, if it is still unlinked.
     pub(crate) fn place(&self, row: u32) -> Option<Placed> {
         let (hnsw, graph) = self.hnsw().filter(|_| self.unlinked.contains(&row))?;
         let place = graph.place(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
         Some(Placed { place, removals: self.removals })
     }
 
-    /// Takes a vector into the graph, unless too much has changed since its place was found. Says whether it did.
+    /// Links a vector unless its placement is stale. Returns whether it was linked.
     pub(crate) fn link_at(&mut self, Placed { place, removals }: &Placed) -> bool {
         let is_as_found = |near: &Neighbour| {
             self.docs[near.node as usize] != NONE
                 && !self.unlinked.contains(&near.node)
                 && self.vectors.between(place.row, near.node) == near.distance
         };
-        // A row that was removed may be gone, or have another vector.
+        // After a removal, a candidate row may be unused or hold a different vector.
         let holds = *removals == self.removals || place.nears().all(is_as_found);
         let Some(graph) = self.graph.as_mut().filter(|graph| holds && graph.fits(place)) else {
             return false;
@@ -204,11 +205,11 @@ impl VectorField {
         Some((hnsw, self.graph.as_ref()?))
     }
 
-    /// Bytes behind it.
+    /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
         let numbers = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
-        // Elements of the set take eight bytes, with the share of their node. Those of the map take about 48.
+        // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
         self.vectors.heap_bytes() + numbers + graph + self.unlinked.len() * 8 + self.more.len() * 48
     }
 }

@@ -1,23 +1,23 @@
-//! The kinds of numbers that vectors have.
+//! Vector element types.
 #![allow(unsafe_code)]
 
 use slotward_types::widened;
 
 use super::sums::{self, Float};
 
-/// A number of a vector.
+/// A vector element.
 pub(super) trait Number: Copy + std::fmt::Debug + Send + Sync + 'static {
-    /// Reads as many numbers as there are, little-endian.
+    /// Decodes little-endian elements.
     fn read(bytes: &[u8]) -> Vec<Self>;
     fn write(self, out: &mut Vec<u8>);
     fn from_f64(value: f64) -> Self;
-    /// The sum of products.
+    /// The dot product.
     fn dot(a: &[Self], b: &[Self]) -> f64;
-    /// The square of the distance.
+    /// The squared Euclidean distance.
     fn square(a: &[Self], b: &[Self]) -> f64;
 }
 
-/// Defines the sums of [`Number`] for a type by these functions, whose results have that type.
+/// Implements the distance kernels of [`Number`] with the given functions, which return `$sum`.
 macro_rules! sums {
     ($number:ty, $sum:ty, $products:path, $squares:path) => {
         fn dot(a: &[$number], b: &[$number]) -> f64 {
@@ -94,13 +94,13 @@ pub(super) struct Brief(u16);
 impl Float for Half {
     type Wide = f32;
 
-    /// All three cases are computed and one is chosen, so that many numbers can be read at once.
+    /// Branchless, so that it compiles to SIMD: computes all three cases and selects one.
     #[inline(always)]
     fn get(self) -> f32 {
         let (size, sign) = (u32::from(self.0 & 0x7fff), u32::from(self.0 & 0x8000) << 16);
         let normal = (size << 13) + (112 << 23);
         let infinite = normal | 0xff << 23;
-        // Steps of 2^-24.
+        // Subnormal: units of 2^-24.
         let tiny = (size.cast_signed() as f32 / 16_777_216.0).to_bits();
         let finite = if size < 0x0400 { tiny } else { normal };
         f32::from_bits(sign | if size < 0x7c00 { finite } else { infinite })
@@ -134,7 +134,7 @@ impl Half {
         } else if size >= 65_520.0 {
             0x7c00
         } else if size < 1.0 / f32::from(1u16 << 14) {
-            // Steps of 2^-24.
+            // Subnormal: units of 2^-24.
             (size * f32::from(1u16 << 14) * 1024.0).round_ties_even() as u16
         } else {
             let (bits, half) = (size.to_bits(), 0xfff);

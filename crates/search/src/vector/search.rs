@@ -1,4 +1,4 @@
-//! Near vectors, a stretch of work at a time.
+//! KNN and range search, executed in time slices.
 
 use std::collections::BinaryHeap;
 
@@ -7,23 +7,24 @@ use slotward_hnsw::{Neighbour, Target};
 
 use super::{NONE, VectorField};
 
-/// Vectors that the graph may look at for one search. Beyond, all are looked at in stretches instead.
+/// Maximum number of rows that a graph search visits before falling back to a time-sliced
+/// brute-force scan.
 const GRAPH_LOOKS_MAX: usize = 50_000;
 
-/// What is looked for.
+/// The type of vector search.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Wanted {
-    /// So many of the nearest.
+    /// The `count` nearest neighbours.
     Nearest {
         count: usize,
-        /// Candidates on the way, if the query says so.
+        /// The query's `EF_RUNTIME`, if given.
         candidates: Option<usize>,
     },
-    /// All up to a distance.
+    /// All vectors within a radius.
     Within { radius: f64, epsilon: Option<f64> },
 }
 
-/// The documents that may be found.
+/// The pre-filter of a vector search.
 #[derive(Debug, Clone)]
 pub(crate) enum Accepted {
     All,
@@ -40,19 +41,19 @@ impl Accepted {
     }
 }
 
-/// A search for near vectors that can rest.
+/// A resumable vector search.
 #[derive(Debug, Clone)]
 pub(crate) struct VectorSearch {
     vector: Box<[u8]>,
     wanted: Wanted,
     accepted: Accepted,
     found: BinaryHeap<Kept>,
-    /// Documents with several vectors that were looked at: each counts once.
+    /// Multi-vector documents already visited, so that each is returned once.
     seen: RoaringBitmap,
     next: Next,
 }
 
-/// A row that was found. Of those equally far the oldest comes first, as in Redis.
+/// A result row. Ties prefer the oldest row, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Kept(Neighbour);
 
@@ -71,30 +72,30 @@ impl PartialOrd for Kept {
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Begin,
-    /// The first row outside the graph that was not looked at. The graph comes after them.
+    /// The next unlinked row to scan. The graph is searched afterwards.
     Unlinked(u32),
-    /// The first row that was not looked at.
+    /// The next row of a brute-force scan.
     Row(u32),
-    /// The first accepted document that was not looked at.
+    /// The next document of the pre-filter to scan.
     Doc(u32),
 }
 
 impl VectorSearch {
-    /// The vector has the length of those of the field.
+    /// `vector` must have the field's dimensions.
     pub(crate) fn new(vector: &[u8], wanted: Wanted, accepted: Accepted) -> VectorSearch {
         let vector = vector.into();
         let (found, seen) = (BinaryHeap::new(), RoaringBitmap::new());
         VectorSearch { vector, wanted, accepted, found, seen, next: Next::Begin }
     }
 
-    /// Looks at about so many vectors. Says whether it is done.
+    /// Visits about `budget` vectors. Returns whether the search is complete.
     pub(crate) fn run(&mut self, field: &VectorField, budget: &mut u32) -> bool {
         let target = field.vectors.target(&self.vector);
         let target = &*target;
         if let Next::Begin = self.next {
             self.next = self.first_step(field);
         }
-        // These first: one that is linked meanwhile is in the graph when that is asked.
+        // Unlinked rows first: one that is linked in the meantime is then found in the graph.
         if let Next::Unlinked(first) = self.next {
             let rows = field.unlinked.range(first..).copied();
             if let Some(row) = self.look_at(field, target, rows, budget) {
@@ -131,7 +132,7 @@ impl VectorSearch {
         rest.is_none()
     }
 
-    /// Looks at rows as long as the budget lasts. Gives the first that is left.
+    /// Scans rows until the budget runs out. Returns the first unvisited row.
     fn look_at(
         &mut self,
         field: &VectorField,
@@ -149,14 +150,16 @@ impl VectorSearch {
         None
     }
 
-    /// What was found, nearest first, with distances. Documents that changed meanwhile may be among it.
+    /// The results and their distances, nearest first. May include documents updated during the
+    /// search.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
         let doc = |Kept(near)| (field.docs[near.node as usize], near.distance);
         found.into_iter().map(doc).filter(|(doc, _)| self.accepted.has(*doc)).collect()
     }
 
-    /// Few accepted documents are looked at directly: a graph would lead to many others.
+    /// Uses brute force for a selective filter, where a graph search would mostly visit rejected
+    /// rows.
     fn first_step(&self, field: &VectorField) -> Next {
         let Accepted::These(docs) = &self.accepted else {
             return if field.hnsw().is_some() { Next::Unlinked(0) } else { Next::Row(0) };
@@ -173,7 +176,7 @@ impl VectorSearch {
         if len <= graph_looks { Next::Doc(0) } else { Next::Unlinked(0) }
     }
 
-    /// What the graph finds, unless it would take too long.
+    /// Searches the graph. Returns `None` if the visit budget runs out.
     fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Neighbour>> {
         let (hnsw, graph) = field.hnsw()?;
         let mut looks = GRAPH_LOOKS_MAX;
@@ -221,7 +224,7 @@ impl VectorSearch {
         }
     }
 
-    /// Keeps a row, or the nearest of all that its document has.
+    /// Offers a row as a result, or the nearest row of a multi-vector document.
     #[inline]
     fn take(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
         let doc = field.docs[near.node as usize];

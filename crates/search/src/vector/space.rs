@@ -1,4 +1,4 @@
-//! Vectors of one kind of number, and how far they are from each other.
+//! Typed vector storage and distance computation.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -11,15 +11,15 @@ use super::number::{Brief, Half, Number};
 use crate::definition::{Metric, NumberType, VectorOptions};
 use crate::store::vec_bytes;
 
-/// The vectors of a field by their rows.
+/// A field's vectors, indexed by row.
 pub(super) trait Vectors: Space + Debug + Send + Sync {
-    /// Puts a vector at a row, which is there or the next one.
+    /// Overwrites an existing row or appends the next one.
     fn set(&mut self, row: u32, vector: &[u8]);
-    /// Whether this vector is at the row.
+    /// Whether the row holds exactly this vector.
     fn is_at(&self, row: u32, vector: &[u8]) -> bool;
-    /// How far rows are from a vector.
+    /// Creates a search target for a query vector.
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v>;
-    /// These numbers as a vector.
+    /// Encodes numbers in the element type.
     fn encode(&self, numbers: &[f64]) -> Vec<u8>;
     fn heap_bytes(&self) -> usize;
 }
@@ -28,11 +28,12 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
 struct Typed<N> {
     metric: Metric,
     rows: Rows<N>,
-    /// Of each vector, where the angle counts. Vectors stay as they came, so they can be compared.
+    /// Each vector's norm, for the cosine metric. Vectors are stored unnormalized so that changes
+    /// can be detected.
     lengths: Vec<f64>,
 }
 
-/// Room for the vectors of a field.
+/// Creates the storage for a field's element type.
 pub(super) fn vectors(options: &VectorOptions) -> Box<dyn Vectors> {
     match options.number {
         NumberType::Float32 => Box::new(Typed::<f32>::new(options)),
@@ -57,7 +58,7 @@ impl<N: Number> Typed<N> {
             Metric::InnerProduct => 1.0 - N::dot(a, b),
             Metric::Cosine => {
                 let lengths = a_length * b_length;
-                // A vector without a direction is as far from all as one at a right angle.
+                // A zero vector is treated as orthogonal to all others.
                 if lengths == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / lengths }
             }
         }
@@ -84,7 +85,7 @@ impl<N: Number> Space for Typed<N> {
     }
 }
 
-/// A vector whose neighbours are looked for.
+/// A query vector.
 struct Sought<'v, N: Number> {
     among: &'v Typed<N>,
     numbers: Cow<'v, [N]>,
@@ -100,7 +101,7 @@ impl<N: Number> Target for Sought<'_, N> {
     fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
         const LINE_BYTES: usize = 64;
         const LINES: usize = 8;
-        // The beginnings of all are asked for first, so that the processor waits for memory once.
+        // Prefetch the start of every row first, so that the cache misses overlap.
         for row in rows {
             let lines =
                 self.among.rows.row(*row as usize).iter().step_by(LINE_BYTES / size_of::<N>());

@@ -1,14 +1,14 @@
-//! Sums over two vectors, in the widest registers that the processor has. Their values do not depend on that.
+//! SIMD distance kernels. Results are identical for every instruction set.
 #![allow(unsafe_code)]
 
 use std::ops::{Add, Mul, Sub};
 
-/// Sums that are kept side by side, so that the processor can add several at once.
+/// Number of independent accumulators, which enables SIMD.
 const LANES: usize = 32;
 
-/// A number that is computed with as a float.
+/// An element type that uses floating-point arithmetic.
 pub(super) trait Float: Copy {
-    /// In which it is added. Its default is zero.
+    /// The accumulator type. Its default is zero.
     type Wide: Copy
         + Default
         + Add<Output = Self::Wide>
@@ -23,13 +23,13 @@ pub(super) fn products<N: Float>(a: &[N], b: &[N]) -> N::Wide {
     sum(a, b, read, product)
 }
 
-/// The squares of the differences.
+/// The sum of squared differences.
 #[inline(always)]
 pub(super) fn squares<N: Float>(a: &[N], b: &[N]) -> N::Wide {
     sum(a, b, read, square)
 }
 
-/// The same for bytes. They are exact: 32,768 squares of 255 fit into 31 bits.
+/// The byte kernels are exact: 32,768 × 255² fits in 31 bits.
 #[inline(always)]
 pub(super) fn byte_products<N: Copy + Into<i16>>(a: &[N], b: &[N]) -> i32 {
     a.iter().zip(b).map(|(a, b)| i32::from((*a).into()) * i32::from((*b).into())).sum()
@@ -76,7 +76,7 @@ fn sum<N: Float>(
             sums[lane] = sums[lane] + step(a[lane], b[lane]);
         }
     }
-    // Apart, so that the others can stay in registers.
+    // Handle the tail separately so that the accumulators stay in registers.
     if !a_rest.is_empty() {
         let mut rest = [N::Wide::default(); LANES];
         for (rest, (a, b)) in rest.iter_mut().zip(a_rest.iter().zip(b_rest)) {
@@ -96,7 +96,7 @@ fn sum<N: Float>(
     sums[0]
 }
 
-/// `FLOAT16` where the processor reads it by itself, which is five times as quick.
+/// `FLOAT16` kernels using F16C hardware conversion, which is five times faster.
 #[cfg(target_arch = "x86_64")]
 pub(super) mod f16c {
     use std::arch::is_x86_feature_detected;
@@ -108,13 +108,13 @@ pub(super) mod f16c {
 
     #[inline]
     pub(crate) fn products(a: &[Half], b: &[Half]) -> Option<f32> {
-        // SAFETY: the processor has been asked for these features.
+        // SAFETY: AVX2 and F16C support is checked at runtime.
         is_there().then(|| unsafe { wide_sum(a, b, product) })
     }
 
     #[inline]
     pub(crate) fn squares(a: &[Half], b: &[Half]) -> Option<f32> {
-        // SAFETY: the processor has been asked for these features.
+        // SAFETY: AVX2 and F16C support is checked at runtime.
         is_there().then(|| unsafe { wide_sum(a, b, square) })
     }
 
@@ -126,7 +126,8 @@ pub(super) mod f16c {
     #[target_feature(enable = "avx2,f16c")]
     fn wide_sum(a: &[Half], b: &[Half], step: impl Fn(f32, f32) -> f32) -> f32 {
         let read = |numbers: &[Half; LANES]| {
-            // SAFETY: both types are equally large, and any bits are a value of either.
+            // SAFETY: the transmuted types have the same size, and every bit pattern is valid for
+            // both.
             unsafe {
                 let [a, b, c, d] = transmute::<[Half; LANES], [__m128i; 4]>(*numbers);
                 let wide = [

@@ -1,4 +1,4 @@
-//! Searches against looking at everything.
+//! Vector searches, checked against brute force.
 
 use roaring::RoaringBitmap;
 
@@ -14,13 +14,13 @@ fn field(graph: bool, metric: Metric) -> VectorField {
     VectorField::new(5, &VectorOptions { algorithm, number, dimensions: DIMENSIONS, metric })
 }
 
-/// One of 64 numbers that follow from a seed, between -0.5 and 0.5.
+/// The `n`th of 64 pseudo-random numbers for a seed, between -0.5 and 0.5.
 fn noise(seed: u32, n: usize) -> f32 {
     let mixed = (u64::from(seed) * 64 + n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as f32 / 16_777_216.0 - 0.5
 }
 
-/// A vector that nobody chose.
+/// A pseudo-random vector.
 fn vector(seed: u32) -> Vec<u8> {
     (0..DIMENSIONS).flat_map(|n| noise(seed, n).to_le_bytes()).collect()
 }
@@ -165,7 +165,7 @@ fn vectors_that_are_placed_side_by_side_are_found() {
     while graph.unlinked() > 0 {
         let places: Vec<_> =
             graph.unlinked_rows().take(16).filter_map(|row| graph.place(row)).collect();
-        // Meanwhile a document goes, or gets another vector.
+        // In the meantime, a document is deleted or gets a new vector.
         round += 1;
         if round % 4 == 0 && round < 80 {
             let new = (round % 8 == 0).then(|| vector(round + 50_000));
@@ -180,14 +180,14 @@ fn vectors_that_are_placed_side_by_side_are_found() {
     let (want, found) =
         (search(&flat, wanted, Accepted::All, 100), search(&graph, wanted, Accepted::All, 100));
     assert!(found.iter().filter(|near| want.contains(near)).count() >= 18);
-    // Links go both ways, or this would fail.
+    // This would fail unless links are bidirectional.
     (0..1500).for_each(|doc| graph.set(doc, None));
 }
 
 #[test]
 fn the_right_one_of_many_clusters_is_found() {
     const CLUSTERS: u32 = 200;
-    // A cluster has more vectors than a new one looks at, so few links lead out of it.
+    // Clusters are larger than the insertion beam, so few links leave them.
     let hnsw = HnswOptions { links: 8, build_candidates: 24, ..HnswOptions::default() };
     let (algorithm, number) = (VectorAlgorithm::Hnsw(hnsw), NumberType::Float32);
     let options = VectorOptions { algorithm, number, dimensions: 64, metric: Metric::L2 };

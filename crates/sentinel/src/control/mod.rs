@@ -1,7 +1,8 @@
-//! The watch over the nodes: one task that owns the [`SentinelMachine`], with one inbox and no lock.
+//! The control task, which monitors the nodes. It owns the [`SentinelMachine`], with one inbox and
+//! no lock.
 //!
-//! Decides nothing itself: events go into the machine, its effects are performed here. It runs on a
-//! thread where nothing waits for a disk: heartbeats are acknowledged while the Raft log syncs.
+//! It only feeds events to the state machine and executes the effects. Its thread never blocks on
+//! disk, so heartbeats are acknowledged while the Raft log is fsynced.
 //!
 //! **Invariant:** a topology reaches the machine before the outcome of the proposal that made it.
 
@@ -42,14 +43,14 @@ pub(crate) use seats::assign as assign_seats;
 pub(crate) use service::ControlService;
 pub(crate) use strangers::forget_strangers;
 
-/// Between two ticks while a stream has just ended.
+/// Tick interval just after a stream has closed.
 const TICK_FAST: Duration = Duration::from_millis(10);
-/// For how long after the end of a stream.
+/// Duration of fast ticking after a stream closes.
 const FAST_FOR: Duration = Duration::from_secs(3);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_TIMING: Millis = Millis(1000);
 const INBOX: usize = 4096;
-/// Messages that may wait for one node before its stream is given up.
+/// Maximum number of messages queued for a node before its stream is closed.
 const OUTBOX: usize = 256;
 const EVENTS: usize = 4096;
 
@@ -58,38 +59,38 @@ const EVENTS: usize = 4096;
 pub(crate) struct Published {
     /// `+sdown`, `+switch-master`…
     pub(crate) channel: &'static str,
-    /// What it says.
+    /// The payload.
     pub(crate) message: String,
 }
 
-/// What the sentinel knows at one moment.
+/// A snapshot of the sentinel's state.
 #[derive(Debug, Clone)]
 pub(crate) struct SentinelView {
-    /// Who owns what.
+    /// The current topology.
     pub(crate) topology: Arc<Topology>,
-    /// What is seen of each node.
+    /// The observed status of each node.
     pub(crate) nodes: BTreeMap<NodeId, NodeStatus>,
-    /// The same, for the replies of `CLUSTER`.
+    /// Node health, for `CLUSTER` replies.
     pub(crate) health: Health,
-    /// How the group stands.
+    /// The Raft group's status.
     pub(crate) group: Status,
-    /// What all its members support.
+    /// The features that all members support.
     pub(crate) features: Features,
     /// How the gRPC port is protected.
     pub(crate) authentication: &'static str,
     /// The group's name, once this sentinel belongs to one.
     pub(crate) name: Option<GroupId>,
-    /// How long ago each other sentinel answered, and whether that is too long.
+    /// For each peer, the time since its last reply and whether it is considered down.
     pub(crate) silence: BTreeMap<RaftId, (Duration, bool)>,
-    /// What happened to the cluster.
+    /// The cluster history.
     pub(crate) history: Arc<ClusterHistory>,
-    /// What this sentinel noticed since, while the group cannot write it down.
+    /// Locally observed events, while the group cannot commit them.
     pub(crate) fresh: Vec<ClusterEvent>,
 }
 
 impl SentinelView {
-    /// Whether the group can decide: its leader is heard, and so are more than half of those who vote. A leader that is
-    /// cut off goes on believing that it leads.
+    /// Whether the leader and a majority of the voters are reachable. Having a leader is not
+    /// enough: a partitioned leader still considers itself the leader.
     pub(crate) fn can_decide(&self) -> bool {
         let is_down = |id: &RaftId| self.silence.get(id).is_some_and(|(_, down)| *down);
         let heard = self.group.voters.iter().filter(|id| !is_down(id)).count();
@@ -97,72 +98,72 @@ impl SentinelView {
     }
 }
 
-/// What the task is told.
+/// A message to the control task.
 enum Message {
     Event(SentinelEvent),
     Opened {
         stream: StreamId,
         node: slotward_topology::Member,
         outbox: Outbox,
-        /// Told whether the stream is taken.
+        /// Receives whether the stream was accepted.
         accepted: oneshot::Sender<bool>,
     },
     SentinelView(oneshot::Sender<SentinelView>),
     ForgetSilent,
     Timing(Timing),
     Propose(Entry, oneshot::Sender<Result<(), String>>),
-    /// Something for the history.
+    /// An event for the cluster history.
     Note(ClusterEvent),
-    /// Whether the log has what was proposed for the history.
+    /// Whether the proposed history events were committed.
     Noted(bool),
-    /// Who asked for the change that made this version.
+    /// The requester of the change that produced this topology version.
     AskedBy(u64, String),
 }
 
 type Outbox = mpsc::Sender<Result<SentinelMessage, tonic::Status>>;
 
-/// Speaks to the task. Clones speak to the same one.
+/// A cloneable handle to the control task.
 #[derive(Clone)]
 pub(crate) struct Control {
     inbox: mpsc::Sender<Message>,
     events: broadcast::Sender<Arc<Published>>,
 }
 
-/// What the task is made of before it runs.
+/// The receiving end of [`Control`].
 pub(crate) struct Inbox {
     messages: mpsc::Receiver<Message>,
 }
 
 impl Control {
-    /// A control and the inbox that its task will read.
+    /// Creates a handle and the task's inbox.
     pub(crate) fn new() -> (Control, Inbox) {
         let (inbox, messages) = mpsc::channel(INBOX);
         let (events, _) = broadcast::channel(EVENTS);
         (Control { inbox, events }, Inbox { messages })
     }
 
-    /// What the sentinel knows now; `None` when it is stopping.
+    /// Returns a snapshot of the sentinel's state, or `None` during shutdown.
     pub(crate) async fn view(&self) -> Option<SentinelView> {
         let (reply, view) = oneshot::channel();
         self.inbox.send(Message::SentinelView(reply)).await.ok()?;
         view.await.ok()
     }
 
-    /// Asks for a failover, as `SENTINEL FAILOVER` does.
+    /// Requests a manual failover, as `SENTINEL FAILOVER` does.
     pub(crate) async fn fail_over(&self, request: FailoverRequest) {
         self.tell(SentinelEvent::FailoverWished(request)).await;
     }
 
-    /// Has the silent sentinels leave the group, if this one leads it.
+    /// Removes unreachable sentinels from the group, if this one is the leader.
     pub(crate) async fn forget_silent(&self) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::ForgetSilent).await;
     }
 
-    /// Puts an entry before the group, whoever leads it.
+    /// Proposes an entry, forwarding it to the leader if needed.
     ///
     /// # Errors
-    /// The reply's text: why it does not take effect, or that nobody knows.
+    /// The error reply, if the entry was not applied or its outcome is unknown.
     pub(crate) async fn propose(&self, entry: Entry) -> Result<(), String> {
         let (reply, outcome) = oneshot::channel();
         let stopping = || "ERR this sentinel is stopping".to_owned();
@@ -171,42 +172,42 @@ impl Control {
         outcome.await.map_err(|_| stopping())?
     }
 
-    /// Has this stand in the cluster's history. One that comes when the inbox is full is left out.
+    /// Records an event in the cluster history. Drops it if the inbox is full.
     pub(crate) fn note(&self, event: ClusterEvent) {
         let _ = self.inbox.try_send(Message::Note(event));
     }
 
-    /// Says who asked for the change that made this version.
+    /// Records the requester of the change that produced `version`.
     pub(crate) async fn asked_by(&self, version: u64, by: String) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::AskedBy(version, by)).await;
     }
 
-    /// Has these times put in force whenever this sentinel leads.
+    /// Sets the timing that this sentinel proposes whenever it is the leader.
     pub(crate) async fn set_timing(&self, timing: Timing) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::Timing(timing)).await;
     }
 
-    /// Everything that is published from now on.
+    /// Subscribes to all future events.
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Published>> {
         self.events.subscribe()
     }
 
-    /// Publishes to whoever has subscribed.
+    /// Logs an event and publishes it to subscribers.
     pub(crate) fn publish(&self, channel: &'static str, message: String) {
         tracing::info!("{channel} {message}");
-        // Nobody may have subscribed.
+        // There may be no subscribers.
         let _ = self.events.send(Arc::new(Published { channel, message }));
     }
 
     async fn tell(&self, event: SentinelEvent) {
-        // Fails only when the task has ended, and then nobody is to be told.
+        // Fails only when the task has ended.
         let _ = self.inbox.send(Message::Event(event)).await;
     }
 }
 
-/// What the task needs to perform effects.
+/// The resources that the task needs to execute effects.
 pub(crate) struct Watch {
     /// Guards the gRPC port.
     pub(crate) auth: Arc<crate::auth::Authenticator>,
@@ -214,7 +215,7 @@ pub(crate) struct Watch {
     pub(crate) group: Group,
     pub(crate) peers: Peers,
     pub(crate) revocations: Revocations,
-    /// The times to put in force when this sentinel leads.
+    /// The timing to propose when this sentinel is the leader.
     pub(crate) timing: Option<Timing>,
 }
 
@@ -228,17 +229,17 @@ struct Task {
     effects: Vec<SentinelEffect>,
     notes: Notes,
     fast_until: Millis,
-    /// Whether it has a vote in the group.
+    /// Whether this sentinel is a voter.
     votes: bool,
-    /// What the machine knows the group to support.
+    /// The group's features, as last reported to the state machine.
     features: Features,
-    /// Who led when it was last said.
+    /// The last logged leader.
     leader: Option<RaftId>,
-    /// When the configured times may be proposed again.
+    /// Earliest time to propose the configured timing again.
     timing_at: Millis,
 }
 
-/// A topology as it is told to those who know an older one. Most nodes know the same, so it is made once.
+/// Caches the last topology delta, since most nodes are at the same version.
 #[derive(Default)]
 struct News {
     versions: Option<(u64, u64)>,
@@ -264,7 +265,7 @@ struct Stream {
     id: StreamId,
     run: Incarnation,
     outbox: Outbox,
-    /// The last topology that it was told.
+    /// The last topology sent on this stream.
     told: Option<Arc<Topology>>,
 }
 
@@ -324,13 +325,13 @@ pub(crate) async fn run(
 }
 
 impl Task {
-    /// Between two ticks.
+    /// Returns the current tick interval.
     fn pause(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.machine.topology().timing.heartbeat.0);
         match (clock::now() < self.fast_until, self.votes) {
             (true, _) => TICK_FAST,
             (false, true) => heartbeat / 4,
-            // Nobody waits for what it thinks.
+            // No decision depends on a non-voter.
             (false, false) => heartbeat,
         }
     }
@@ -350,8 +351,8 @@ impl Task {
                     return;
                 }
                 let open = self.streams.get(&node.node);
-                // A run that is over does not take the place of the present one: its stream ends
-                // with its outbox.
+                // An old incarnation must not replace the current one. Dropping its outbox closes
+                // its stream.
                 if open.is_none_or(|open| open.run <= node.incarnation) {
                     let run = node.incarnation;
                     let open = Stream { id: stream, run, outbox, told: None };
@@ -366,7 +367,7 @@ impl Task {
                 tokio::spawn(async move {
                     let limit = PROPOSE_TIMEOUT;
                     let said = propose::anywhere(&group, &peers, (entry, ""), limit, false).await;
-                    // Whoever asked may have gone.
+                    // The caller may be gone.
                     let _ = reply.send(propose::for_client(said));
                 });
             }
@@ -374,7 +375,7 @@ impl Task {
             Message::Noted(is_kept) => self.notes.on_proposed(is_kept),
             Message::AskedBy(version, by) => self.notes.attribute(version, &by),
             Message::SentinelView(reply) => {
-                // Whoever asked may have gone.
+                // The caller may be gone.
                 let _ = reply.send(self.view());
             }
         }
@@ -398,8 +399,10 @@ impl Task {
         tokio::spawn(async move {
             match timeout(PROPOSE_TIMEOUT, group.expel(silent)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!("silent sentinels stay in the group: {error}"),
-                Err(_) => tracing::warn!("silent sentinels stay in the group: no majority answers"),
+                Ok(Err(error)) => tracing::warn!("cannot remove unreachable sentinels: {error}"),
+                Err(_) => {
+                    tracing::warn!("cannot remove unreachable sentinels: no majority is reachable")
+                }
             }
         });
     }
@@ -418,20 +421,22 @@ impl Task {
             let address = status.leader.and_then(|leader| status.members.get(&leader));
             match address {
                 _ if status.leading => {
-                    tracing::info!(term = status.term, "leads the group");
+                    tracing::info!(term = status.term, "this sentinel now leads the group");
                     let resp = &self.watch.group.me().resp;
-                    let text = format!("the sentinel {resp} leads, in term {}", status.term);
+                    let text = format!("sentinel {resp} became leader in term {}", status.term);
                     let event = ClusterEvent::new(EventKind::Leader, text).at(resp);
                     self.notes.add(clock::now(), event);
                 }
-                Some(leader) => tracing::info!(term = status.term, "follows {}", leader.resp),
-                None => tracing::info!(term = status.term, "knows no leader"),
+                Some(leader) => {
+                    tracing::info!(term = status.term, "this sentinel now follows {}", leader.resp)
+                }
+                None => tracing::info!(term = status.term, "no known leader"),
             }
         }
         self.step(SentinelEvent::Leader { leader, voters });
     }
 
-    /// A leader proposes the configured times, if they are not those in force.
+    /// As leader, proposes the configured timing if it is not in effect.
     fn put_timing_in_force(&mut self, now: Millis) {
         let Some(timing) = self.watch.timing.clone() else { return };
         let leads = self.leader == Some(self.watch.group.raft_id());
@@ -442,14 +447,14 @@ impl Task {
         let group = self.watch.group.clone();
         tokio::spawn(async move {
             match group.propose(Entry::SetTiming(timing), PROPOSE_TIMEOUT).await {
-                Ok(Ok(_)) => tracing::info!("the configured times are in force"),
-                Ok(Err(why)) => tracing::warn!("the configured times were refused: {why}"),
-                Err(why) => tracing::warn!("the configured times are not in force: {why}"),
+                Ok(Ok(_)) => tracing::info!("timing settings applied"),
+                Ok(Err(why)) => tracing::warn!("timing settings rejected: {why}"),
+                Err(why) => tracing::warn!("cannot apply timing settings: {why}"),
             }
         });
     }
 
-    /// A leader has the log keep what was noticed.
+    /// As leader, proposes the pending history events.
     fn write_notes(&mut self) {
         let leader = match self.leader {
             Some(id) if id == self.watch.group.raft_id() => Leader::Me,
@@ -472,7 +477,7 @@ impl Task {
         self.effects = effects;
     }
 
-    /// Starts what the effect asks for; nothing here waits.
+    /// Starts executing an effect. Never blocks.
     fn perform(&mut self, effect: SentinelEffect) {
         let control = self.watch.control.clone();
         match effect {
@@ -505,9 +510,9 @@ impl Task {
             message => SentinelMessage::from(&FromSentinel::Says(message)),
         };
         if let Err(mpsc::error::TrySendError::Full(_)) = stream.outbox.try_send(Ok(message)) {
-            // A topology or an order must not be skipped. Ending the stream makes the node open
-            // another, on which it is told anew.
-            tracing::warn!(%node, "reads too slowly; ends its stream");
+            // A topology or command must not be dropped. Closing the stream makes the node
+            // reconnect and receive the current state.
+            tracing::warn!(%node, "node reads too slowly; closing its stream");
             self.streams.remove(&node);
         }
     }
@@ -545,14 +550,14 @@ impl Task {
     }
 }
 
-/// Whether anybody takes a connection at that address within `limit`.
+/// Whether a TCP connection to the address succeeds within `limit`.
 async fn probe(host: &str, port: u16, limit: Duration) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     matches!(timeout(limit, TcpStream::connect((host, port))).await, Ok(Ok(_)))
 }
 
-/// What a peer sent and cannot be understood, once in a while.
+/// Logs an invalid message from a peer and converts the error to a gRPC status.
 fn refused(error: InvalidMessage) -> tonic::Status {
-    tracing::warn!("a message that is not understood: {error}");
+    tracing::warn!("invalid message: {error}");
     error.into()
 }

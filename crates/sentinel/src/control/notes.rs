@@ -1,7 +1,8 @@
-//! What this sentinel noticed and the log does not have yet.
+//! History events that this sentinel has observed but that are not committed yet.
 //!
-//! Every sentinel notices nearly everything. The one that leads puts it into the log, some at a time, so that a
-//! failover does not wait for it. The others keep what they notice for a while: one of them may have to lead.
+//! Every sentinel observes nearly all events. The leader commits them in batches, so that a
+//! failover does not wait for them. Followers buffer theirs for a while in case they become the
+//! leader.
 
 use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,20 +12,21 @@ use slotward_types::Millis;
 
 use crate::raft::{BATCH_MAX, ClusterHistory};
 
-/// For how long events are gathered before the log gets them.
+/// Batching delay before events are proposed.
 const GATHER: Millis = Millis(300);
-/// For how long a sentinel that does not lead keeps them. While nobody leads, it keeps them all.
+/// Retention time on a follower. Events do not expire while there is no leader.
 const KEEP: Millis = Millis(10_000);
-/// Of more than this the oldest are given up.
+/// Maximum number of pending events. The oldest are dropped first.
 const PENDING_MAX: usize = 5000;
 
-/// Events on their way to the log.
+/// Events waiting to be committed.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pending: VecDeque<(Millis, ClusterEvent)>,
-    /// Those that have been proposed, until it is known what became of them.
+    /// The events of the in-flight proposal.
     proposed: Vec<(Millis, ClusterEvent)>,
-    /// Whether the log may have some of them, from another sentinel or from a proposal of unknown fate.
+    /// Whether the log may already contain some of them, from another sentinel or a proposal with
+    /// an unknown outcome.
     are_doubtful: bool,
     /// Whether an empty proposal is in flight.
     is_syncing: bool,
@@ -34,7 +36,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Something happened just now.
+    /// Timestamps and queues an event.
     pub(super) fn add(&mut self, now: Millis, mut event: ClusterEvent) {
         event.at_ms = wall_clock_ms();
         if self.pending.back_mut().is_some_and(|(_, last)| last.absorbs(&event)) {
@@ -45,14 +47,14 @@ impl Notes {
         self.pending.drain(..surplus);
     }
 
-    /// Somebody asked for the change that made this version.
+    /// Sets the requester on the events of this topology version.
     pub(super) fn attribute(&mut self, version: u64, by: &str) {
         let made_it = |event: &&mut ClusterEvent| event.version == version;
         let pending = self.pending.iter_mut().map(|(_, event)| event);
         pending.filter(made_it).for_each(|event| event.by = Some(by.to_owned()));
     }
 
-    /// What is to be put into the log now. `leader` tells who leads: this sentinel, another, or nobody.
+    /// Returns the batch to propose now, if any.
     pub(super) fn due(
         &mut self,
         now: Millis,
@@ -75,7 +77,7 @@ impl Notes {
             return None;
         }
         if self.are_doubtful && !self.is_current {
-            // Earlier entries may not be applied yet. They are once an empty one behind them is.
+            // Earlier entries may not be applied yet. Propose an empty one as a barrier.
             self.is_syncing = true;
             return Some(Vec::new());
         }
@@ -89,7 +91,7 @@ impl Notes {
         (!events.is_empty()).then_some(events)
     }
 
-    /// What became of the last proposal. What the log may not have is proposed again.
+    /// Handles the outcome of the last proposal. Events that may not be committed are retried.
     pub(super) fn on_proposed(&mut self, is_kept: bool) {
         let proposed = std::mem::take(&mut self.proposed);
         (self.is_syncing, self.is_current) = (false, is_kept);
@@ -99,25 +101,25 @@ impl Notes {
         }
     }
 
-    /// What the log does not have yet.
+    /// Returns the uncommitted events.
     pub(super) fn fresh(&self) -> Vec<ClusterEvent> {
         let all = self.proposed.iter().chain(&self.pending);
         all.map(|(_, event)| event.clone()).collect()
     }
 }
 
-/// Who leads the group.
+/// The group's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leader {
     /// This sentinel.
     Me,
     /// Another one.
     Another,
-    /// Nobody, as far as this one knows.
+    /// No leader is known.
     Nobody,
 }
 
-/// What people's clocks show.
+/// Unix time in milliseconds.
 fn wall_clock_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -147,7 +149,7 @@ mod tests {
         assert_eq!(notes.due(Millis(10_100), Leader::Nobody, empty), None);
         assert_eq!(notes.fresh().len(), 2, "they are known although the log has none of them");
 
-        // The leader before had "a" written down.
+        // The previous leader committed "a".
         let known = || {
             let mut history = ClusterHistory::default();
             let at_ms = wall_clock_ms();

@@ -1,4 +1,4 @@
-//! The other sentinels: what is told to them, and whether they answer.
+//! Messaging and liveness tracking between sentinels.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,12 +21,12 @@ use crate::raft::{Group, Member, RaftId, Status, open_channel};
 
 const TELL_TIMEOUT: Duration = Duration::from_millis(500);
 const HELLO_EVERY: Duration = Duration::from_millis(500);
-/// An answer that comes late is one, too.
+/// Longer than the interval, since a late reply still shows liveness.
 const GREET_TIMEOUT: Duration = Duration::from_secs(2);
-/// Messages that may be on their way at once.
+/// Maximum number of in-flight messages.
 const IN_FLIGHT: usize = 256;
 
-/// Channels to the other sentinels and when each last answered. Clones share them.
+/// Channels to the other sentinels and the time of each one's last reply. Shared by clones.
 #[derive(Clone)]
 pub(crate) struct Peers {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
@@ -42,7 +42,7 @@ struct Heard {
 }
 
 impl Peers {
-    /// Nobody heard yet.
+    /// Creates an empty peer set.
     pub(crate) fn new(connector: Connector) -> Peers {
         Peers {
             connector,
@@ -52,7 +52,7 @@ impl Peers {
         }
     }
 
-    /// The channel to this address, the same for every caller; `None` if it is no address.
+    /// Returns the shared channel to this address, or `None` if the address is invalid.
     pub(crate) fn channel(&self, grpc: &str) -> Option<Channel> {
         let mut channels = self.channels.lock().expect("no holder of this lock panics");
         if let Some(channel) = channels.get(grpc) {
@@ -65,7 +65,7 @@ impl Peers {
         Some(channel)
     }
 
-    /// Sends and does not wait: what matters is repeated by the state machine.
+    /// Sends without waiting. The state machine retries important messages.
     pub(crate) fn tell(&self, group: &Group, to: SentinelId, message: PeerMessage) {
         let status = group.status();
         let Some(channel) = status.members.get(&to.0).and_then(|peer| self.channel(&peer.grpc))
@@ -79,20 +79,21 @@ impl Peers {
         tokio::spawn(async move {
             let mut client = ControlClient::new(channel);
             if let Ok(Err(status)) = timeout(limit, client.tell(envelope)).await {
-                tracing::debug!("not told: {}", status.message());
+                tracing::debug!("cannot send to peer: {}", status.message());
             }
             drop(permit);
         });
     }
 
-    /// How long ago each other sentinel answered, and whether that is too long.
+    /// Returns the time since a peer's last reply, and whether it is considered down.
     pub(crate) fn silence(&self, id: RaftId) -> (Duration, bool) {
         let heard = self.heard.lock().expect("no holder of this lock panics");
         heard.get(&id).map_or((Duration::ZERO, false), |heard| (heard.last.elapsed(), heard.down))
     }
 
-    /// Greets other sentinels for ever, and publishes when one falls silent or is back: those who vote, and the
-    /// leader all. In a cluster whose every node brings a sentinel, all with all would be most of what it does.
+    /// Pings peers forever, and publishes an event when one goes down or recovers. The leader pings
+    /// all members; the others ping only the voters, since all-to-all traffic would dominate with a
+    /// sentinel in every node.
     pub(crate) async fn watch(self, group: Group, control: Control) {
         let mut ticks = tokio::time::interval(HELLO_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -135,11 +136,11 @@ impl Peers {
         let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
         let channel = if down { "+sdown" } else { "-sdown" };
         let (kind, text) = match down {
-            true => (EventKind::Silent, format!("the sentinel {} is not heard", member.resp)),
-            false => (EventKind::Heard, format!("the sentinel {} is heard again", member.resp)),
+            true => (EventKind::Silent, format!("sentinel {} is unreachable", member.resp)),
+            false => (EventKind::Heard, format!("sentinel {} is reachable again", member.resp)),
         };
         control.note(ClusterEvent::new(kind, text).at(&member.resp));
-        // Redis's sentinels speak of each other once for every master they watch.
+        // Redis Sentinel emits this event once per monitored master.
         for shard in topology.shards.values() {
             let Some(master) = topology.nodes.get(&shard.master.node) else { continue };
             let at = format!("@ {} {} {}", shard.name, master.host, master.port);
@@ -158,7 +159,7 @@ impl Peers {
         let Ok(Ok(reply)) = timeout(GREET_TIMEOUT, client.hello(request)).await else { return };
         group.note_reply(reply.get_ref());
         let there = reply.into_inner().sentinel.map(Member::try_from);
-        // Another disk at the same address is another sentinel.
+        // A different id at the same address is a different sentinel.
         if there.is_some_and(|there| there.is_ok_and(|there| there.id == member.id)) {
             group.answered(id, asked.elapsed());
             let mut heard = self.heard.lock().expect("no holder of this lock panics");

@@ -1,4 +1,5 @@
-//! Proposals of nodes and operators: handed to whoever leads, with an honest outcome.
+//! Forwards proposals from nodes and operators to the leader, and reports their outcome, which may
+//! be unknown.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use tonic::Status;
 use super::Peers;
 use crate::raft::{Group, ProposeError, RaftOutcome, never_arrived};
 
-/// Time left to a sentinel that was asked for the way back to whoever asked.
+/// Time reserved for the leader's reply to a forwarded proposal.
 const MARGIN: Duration = Duration::from_millis(50);
 
-/// An outcome in the words of the state machines.
+/// Converts a Raft result to the state machines' outcome.
 pub(super) fn outcome(result: Result<RaftOutcome, ProposeError>) -> Outcome {
     match result {
         Ok(Ok(_)) => Outcome::Applied,
@@ -24,7 +25,7 @@ pub(super) fn outcome(result: Result<RaftOutcome, ProposeError>) -> Outcome {
     }
 }
 
-/// The same in the words for a client.
+/// Converts a proposal's result to a client reply.
 pub(super) fn for_client(reply: Result<wire::ProposeReply, Status>) -> Result<(), String> {
     let reply = reply.map_err(|status| format!("ERR nothing was changed: {}", status.message()))?;
     match Outcome::try_from(reply) {
@@ -36,11 +37,11 @@ pub(super) fn for_client(reply: Result<wire::ProposeReply, Status>) -> Result<()
     }
 }
 
-/// Puts the entry before the group, here or at the leader, trying until `limit` while nobody leads. `by` says who asks
-/// for it, if that is a person or a program.
+/// Proposes the entry locally or through the leader, retrying for `limit` while there is no leader.
+/// `by` names the requesting user or program, if any.
 ///
 /// # Errors
-/// When nobody took it: it has no effect then.
+/// If no leader accepted the entry, in which case it has no effect.
 pub(super) async fn anywhere(
     group: &Group,
     peers: &Peers,
@@ -62,8 +63,8 @@ pub(super) async fn anywhere(
         if let Some(reply) = result {
             return Ok(reply);
         }
-        // Not taken: wait for another leader, but look again soon, since a leader that has died is
-        // known as the leader for a while.
+        // Not accepted: wait for a new leader, but retry soon, since a dead leader is still
+        // reported for a while.
         let again = (Instant::now() + Duration::from_millis(100)).min(deadline);
         let _ = timeout_at(again, status.changed()).await;
         if Instant::now() >= deadline {
@@ -72,7 +73,7 @@ pub(super) async fn anywhere(
     }
 }
 
-/// `None` if it was not taken.
+/// Proposes on this sentinel. Returns `None` if the entry was not accepted.
 async fn here(group: &Group, entry: Entry, limit: Duration) -> Option<wire::ProposeReply> {
     let outcome = match group.propose(entry, limit).await {
         Ok(Ok(version)) => Reply::Applied(version),
@@ -83,7 +84,7 @@ async fn here(group: &Group, entry: Entry, limit: Duration) -> Option<wire::Prop
     Some(wire::ProposeReply { outcome: Some(outcome) })
 }
 
-/// `None` if it was not taken.
+/// Forwards to the leader. Returns `None` if the entry was not accepted.
 async fn there(
     peers: &Peers,
     grpc: &str,
@@ -104,11 +105,11 @@ async fn there(
         Ok(Err(status)) if never_arrived(&status) => None,
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable && from_peer(&status) => None,
         Ok(Err(status)) => unknown(status.message().to_owned()),
-        Err(_) => unknown("the leader did not answer in time".into()),
+        Err(_) => unknown("the leader did not reply in time".into()),
     }
 }
 
-/// Whether the other side itself said so, rather than the connection breaking under the call.
+/// Whether the status came from the peer rather than from a transport failure.
 fn from_peer(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }

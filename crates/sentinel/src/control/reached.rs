@@ -1,5 +1,5 @@
-//! How far the masters were heard to be, beside the revoked epochs on disk. After a restart of everybody the
-//! report of losses knows from it what was served; nothing else needs it, so it is not synced.
+//! The masters' last known offsets, stored next to the revoked epochs. Used only to report data
+//! loss after a full restart, so the file is not fsynced.
 //!
 //! ```text
 //! reached  sealed "SWRO": postcard(map of shard to epoch and offset)
@@ -15,17 +15,17 @@ use crate::disk;
 const FILE: &str = "reached";
 const MAGIC: [u8; 4] = *b"SWRO";
 
-/// What was written down last; nothing if it cannot be read.
+/// Reads the stored offsets. Returns an empty map on error.
 pub(super) fn read(dir: &Path) -> Reached {
     let read =
         disk::read(dir, FILE).and_then(|bytes| bytes.map_or(Ok(Reached::new()), |b| decode(&b)));
     read.unwrap_or_else(|error| {
-        tracing::warn!("how far the masters were is not known: {error}");
+        tracing::warn!("cannot read the masters' last offsets: {error}");
         Reached::new()
     })
 }
 
-/// Writes this in the place of what was there.
+/// Replaces the stored offsets.
 pub(super) fn write(dir: &Path, reached: &Reached) -> io::Result<()> {
     let body = postcard::to_stdvec(reached).map_err(io::Error::other)?;
     disk::replace_unsynced(dir, FILE, &disk::seal(MAGIC, &body))

@@ -1,5 +1,5 @@
-//! The epochs that this sentinel has revoked, on disk before it votes (rule 1 of the protocol: one
-//! that forgot would acknowledge a master that it helped to depose).
+//! The epochs that this sentinel has revoked, persisted before it votes (protocol rule 1: otherwise
+//! it could acknowledge a master that it helped to depose).
 //!
 //! ```text
 //! revocations  sealed "SWRV": postcard(map of shard to epoch)
@@ -20,16 +20,16 @@ const MAGIC: [u8; 4] = *b"SWRV";
 
 /// The file of revocations cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("the file of revoked epochs: {0}")]
+#[error("cannot read the revocations file: {0}")]
 pub struct RevocationsError(#[from] io::Error);
 
-/// What is to be written.
+/// A write request.
 enum Job {
     Revoked(PersistId, Map),
     Reached(Reached),
 }
 
-/// Writes revocations on a thread of its own, and how far the masters are.
+/// Writes revocations and master offsets on a dedicated thread.
 pub(crate) struct Revocations {
     initial: Map,
     reached: Reached,
@@ -37,8 +37,8 @@ pub(crate) struct Revocations {
 }
 
 impl Revocations {
-    /// Reads what was revoked before, and starts the writing thread. It tells `control` when
-    /// something is on disk; a failed write ends it: nothing is voted from then on.
+    /// Loads the revocations and starts the writer thread, which notifies `control` when a write is
+    /// durable. A failed write stops the thread, and with it all voting.
     pub(crate) fn open(
         dir: &Path,
         control: Control,
@@ -57,23 +57,23 @@ impl Revocations {
         Ok(Revocations { initial, reached, jobs })
     }
 
-    /// What was revoked before this start.
+    /// The revocations loaded at startup.
     pub(crate) fn initial(&self) -> Map {
         self.initial.clone()
     }
 
-    /// How far the masters were before this start.
+    /// The master offsets loaded at startup.
     pub(crate) fn initially_reached(&self) -> Reached {
         self.reached.clone()
     }
 
-    /// Puts this on disk, then says so to the control.
+    /// Persists the revocations, then notifies the control task.
     pub(crate) fn write(&self, id: PersistId, revoked: Map) {
-        // The thread has ended after a failed write, and has said so.
+        // Fails only if the thread stopped after a write error, which it has reported.
         let _ = self.jobs.send(Job::Revoked(id, revoked));
     }
 
-    /// Writes down how far the masters are.
+    /// Stores the master offsets.
     pub(crate) fn remember(&self, reached: Reached) {
         let _ = self.jobs.send(Job::Reached(reached));
     }
@@ -85,7 +85,7 @@ fn write_all(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Fai
             Job::Revoked(id, revoked) => (id, revoked),
             Job::Reached(reached) => {
                 if let Err(error) = reached::write(dir, &reached) {
-                    tracing::debug!("how far the masters are is not written down: {error}");
+                    tracing::debug!("cannot write the masters' offsets: {error}");
                 }
                 continue;
             }

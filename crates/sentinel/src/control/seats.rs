@@ -1,5 +1,5 @@
-//! Who votes in a group whose sentinels live in the nodes of a cluster: five, three or one of them. The
-//! others listen, and take the place of one that has fallen silent.
+//! Selects five, three or one of the embedded sentinels as voters. The others are learners, and
+//! replace unreachable voters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use crate::raft::{Group, RaftId};
 use crate::say::Limited;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long a voter may be silent before another takes its place: longer than a restart takes.
+/// Time after which an unreachable voter is replaced. Longer than a restart takes.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Sees to it for as long as the sentinel runs; does something only while it leads.
+/// Maintains the voter set for the sentinel's lifetime. Acts only on the leader.
 pub(crate) async fn assign(group: Group, control: Control) {
     let mut said = Limited::new(Duration::from_secs(30));
     let mut nodes = 0;
@@ -24,7 +24,7 @@ pub(crate) async fn assign(group: Group, control: Control) {
             continue;
         }
         if nodes < nodes_before {
-            // A node was forgotten, and its sentinel with it, if it has ended.
+            // A node was removed. Remove its sentinel too, if it has stopped.
             control.forget_silent().await;
             continue;
         }
@@ -32,12 +32,12 @@ pub(crate) async fn assign(group: Group, control: Control) {
         if voters != view.group.voters
             && let Err(error) = group.choose_voters(voters).await
         {
-            said.info(|| format!("the same sentinels vote on: {error}"));
+            said.info(|| format!("cannot change the voters: {error}"));
         }
     }
 }
 
-/// The members who are to vote: those who do, as far as they answer, then others who answer.
+/// Selects the voters: reachable current voters first, then other reachable members.
 fn voters(view: &SentinelView, me: RaftId) -> BTreeSet<RaftId> {
     let answers = |id: &RaftId| {
         *id == me || view.silence.get(id).is_none_or(|(silent, _)| *silent < PATIENCE)

@@ -1,4 +1,4 @@
-//! The control service: nodes' streams, proposals, and what other sentinels tell.
+//! The gRPC control service: node streams, proposals and peer messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,15 +26,15 @@ use crate::raft::{Group, Member, history_entry};
 use crate::status;
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// In this time a follower has applied what its leader has committed.
+/// Time allowed for a follower to apply a committed entry.
 const APPLY_WAIT: Duration = Duration::from_millis(500);
 const PROPOSE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Farther than anything on Earth: who says more waits somewhere else.
+/// Cap on reported round-trip times. Higher values indicate queueing, not distance.
 const ROUND_TRIP_MS_MAX: u32 = 1000;
-/// A name longer than this is cut.
+/// Maximum length of a requester's name. Longer names are truncated.
 const BY_CHARS_MAX: usize = 200;
 
-/// What this sentinel answers nodes and other sentinels.
+/// Handles control requests from nodes and other sentinels.
 #[derive(Clone)]
 pub(crate) struct ControlService {
     control: Control,
@@ -46,7 +46,7 @@ pub(crate) struct ControlService {
 }
 
 impl ControlService {
-    /// The service in front of this task and this member of the group.
+    /// Creates the service for this control task and Raft member.
     pub(crate) fn new(
         control: Control,
         group: Group,
@@ -57,8 +57,9 @@ impl ControlService {
         ControlService { control, group, peers, me, auth, streams_ever: Arc::default() }
     }
 
-    /// Whether the group needs no rebuilding: it commits an entry that this sentinel applies, and knows all that a node
-    /// with this topology does. That a leader answers is not enough: it may have a restored log.
+    /// Whether the group needs no rebuild: it commits an entry that this sentinel applies, and its
+    /// topology is not behind the node's. A responsive leader is not enough: it may have a restored
+    /// log.
     async fn is_whole(&self, of_node: &Topology) -> bool {
         let (no_events, applied) = ((history_entry(&[]), ""), self.group.applied_index());
         let reply =
@@ -85,10 +86,12 @@ impl Service for ControlService {
         let mut incoming = request.into_inner();
         let first = timeout(OPEN_TIMEOUT, incoming.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("nothing was said on the stream"))??
-            .ok_or_else(|| Status::invalid_argument("the stream ended before it began"))?;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message"))??
+            .ok_or_else(|| {
+                Status::invalid_argument("the stream closed before the first message")
+            })?;
         let FromNode::Open(node) = FromNode::try_from(first).map_err(refused)? else {
-            return Err(Status::invalid_argument("the first message must say who speaks"));
+            return Err(Status::invalid_argument("the first message must identify the node"));
         };
         let stream = StreamId(self.streams_ever.fetch_add(1, Ordering::Relaxed));
         let (outbox, outgoing) = mpsc::channel(OUTBOX);
@@ -183,7 +186,9 @@ impl Service for ControlService {
     async fn tell(&self, request: Request<PeerEnvelope>) -> Result<Response<TellReply>, Status> {
         let envelope = request.into_inner();
         if envelope.to != self.group.raft_id() {
-            return Err(Status::failed_precondition("another sentinel answers here now"));
+            return Err(Status::failed_precondition(
+                "this address now belongs to another sentinel",
+            ));
         }
         if !self.group.status().members.contains_key(&envelope.from) {
             return Err(Status::permission_denied("not a member of this group"));
@@ -196,7 +201,8 @@ impl Service for ControlService {
     }
 }
 
-/// Takes in what the node says until its stream ends, and says so at once: that is the fast path.
+/// Forwards the node's messages until its stream closes. Reporting the close immediately is the
+/// fast path of failure detection.
 async fn listen(
     control: Control,
     auth: Arc<Authenticator>,

@@ -1,4 +1,5 @@
-//! Nodes of a cluster that were taken out of it, or were never in it, and have ended: the log forgets them.
+//! Removes stopped, unassigned nodes from the topology: nodes that left the cluster or never joined
+//! it.
 
 use std::time::Duration;
 
@@ -8,24 +9,24 @@ use slotward_types::NodeId;
 use super::{Control, SentinelView};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How long such a node may be silent: it may only be starting again.
+/// Grace period for an unreachable node, which may only be restarting.
 const PATIENCE_MS: u64 = 10_000;
-/// How many are forgotten at a time.
+/// Maximum number of nodes removed per pass.
 const AT_ONCE: usize = 100;
 
-/// Sees to it for as long as the sentinel runs; does something only while it leads.
+/// Runs for the sentinel's lifetime. Acts only on the leader.
 pub(crate) async fn forget_strangers(control: Control) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(view) = control.view().await else { return };
         for (by, node) in gone(&view).into_iter().take(AT_ONCE) {
-            // If it is refused, the next look tells whether that is still to be.
+            // If rejected, the next pass retries if needed.
             let _refused = control.propose(Entry::Forget { by, node }).await;
         }
     }
 }
 
-/// Who is to be forgotten, each with another node in whose name that happens.
+/// Returns the nodes to remove, each preceded by another node on whose behalf it is removed.
 fn gone(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
     if !view.group.leading {
         return Vec::new();

@@ -1,5 +1,5 @@
-//! The group's leader has the nodes of a shard join the sentinels: those that the log knows, and the replicas that
-//! follow them.
+//! Adoption: the leader invites a shard's nodes, both those in the topology and their replicas, to
+//! attach to the sentinels.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,15 +16,15 @@ use crate::control::SentinelView;
 use crate::link;
 use crate::raft::{GroupId, Member};
 
-/// A node that has been told is told again after this: it may have been put back to the start.
+/// Interval between invitations to the same node, which may have been reset.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const LOOK_FOR_REPLICAS_EVERY: Duration = Duration::from_secs(1);
-/// A watched server may be a replica of a replica, so deep.
+/// Maximum depth of chained replication followed to find the master.
 const CHAIN_MAX: usize = 4;
 
 pub(super) type Address = (String, u16);
 
-/// What was told to whom, and when; and when the master was last asked for its replicas.
+/// The last invitation sent to each address, and the time of the last replica scan.
 #[derive(Default)]
 pub(super) struct Announced {
     to: BTreeMap<Address, (Vec<String>, Instant)>,
@@ -32,8 +32,8 @@ pub(super) struct Announced {
 }
 
 impl Discovery {
-    /// Tells the nodes of a shard, and those that are to be, who the sentinels are. `survey` is what was known of the
-    /// group before the log had it: its replicas are told even if their master is not there any more.
+    /// Sends the sentinel list to a shard's current and prospective nodes. `survey` is the group's
+    /// state before the takeover: its replicas are invited even if their master is gone.
     pub(super) async fn tell_all(
         &self,
         monitor: &Monitor,
@@ -46,9 +46,9 @@ impl Discovery {
         let nodes = nodes(monitor, &view.topology, (shard, survey), announced).await;
         let mut addresses: Vec<(Address, &'static str)> =
             nodes.into_iter().map(|address| (address, "ATTEND")).collect();
-        // What answers under the watched name and is not in the shard has come back without its
-        // folder, or at another address: it is to be a replica. One that holds data of its own
-        // refuses that.
+        // A server at the configured address that is not in the shard has lost its data directory
+        // or changed its address, and should rejoin as a replica. It refuses if it has data of its
+        // own.
         let watched = (monitor.host.clone(), monitor.port);
         if shard.phase == Phase::Served && !addresses.iter().any(|(address, _)| *address == watched)
         {
@@ -58,7 +58,7 @@ impl Discovery {
             let before = announced.to.get(address);
             before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > TELL_AGAIN_AFTER)
         };
-        // All at once: one that does not answer must not keep the others waiting.
+        // Concurrently, so that an unresponsive node does not delay the others.
         let mut telling = JoinSet::new();
         for (address, how) in addresses.into_iter().filter(|(address, _)| is_due(address)) {
             let (this, monitor, sentinels) = (self.clone(), monitor.clone(), sentinels.clone());
@@ -111,14 +111,14 @@ impl Discovery {
     }
 }
 
-/// Where the members of the sentinels' group are, as nodes read it.
+/// Returns the group members' addresses in the format that nodes parse.
 pub(super) fn sentinels(view: &SentinelView) -> Vec<String> {
     let mut sentinels: Vec<String> = view.group.members.values().map(Member::both_ports).collect();
     sentinels.sort();
     sentinels
 }
 
-/// Who is to be told now.
+/// Returns the addresses to invite.
 async fn nodes(
     monitor: &Monitor,
     topology: &Topology,
@@ -134,8 +134,8 @@ async fn nodes(
             nodes.push(address);
         }
     };
-    // They had the master's data. Any other replica that registered while the master has never served could be
-    // promoted in its place, empty as it is.
+    // These have the master's data. Any other replica that registered before the master first
+    // served could be promoted while empty.
     let known = survey.into_iter().flat_map(|survey| &survey.replicas);
     known.for_each(|replica| add((replica.host.clone(), replica.port)));
     let due = announced.looked.is_none_or(|at| at.elapsed() >= LOOK_FOR_REPLICAS_EVERY);
@@ -157,12 +157,13 @@ pub(super) async fn master_of(monitor: &Monitor) -> io::Result<Address> {
     for _ in 0..CHAIN_MAX {
         let report = report_of(monitor, &address).await?;
         if report.is_managed {
-            return Err(io::Error::other(format!("sentinels decide about {}", address.0)));
+            return Err(io::Error::other(format!("{} is already managed by sentinels", address.0)));
         }
         if report.role == Role::Master {
             return Ok(address);
         }
-        let master = report.master.ok_or_else(|| io::Error::other("a replica of nobody"))?;
+        let master =
+            report.master.ok_or_else(|| io::Error::other("the replica reports no master"))?;
         address = (master.host, master.port);
     }
     Err(io::Error::other("a chain of replicas without a master"))
@@ -170,5 +171,5 @@ pub(super) async fn master_of(monitor: &Monitor) -> io::Result<Address> {
 
 pub(super) async fn report_of(monitor: &Monitor, (host, port): &Address) -> io::Result<Report> {
     let told = link::open(host, *port, monitor).await?.ask_text(&["INFO", "replication"]).await?;
-    Report::parse(&told).ok_or_else(|| io::Error::other("it does not tell its role"))
+    Report::parse(&told).ok_or_else(|| io::Error::other("INFO reports no role"))
 }

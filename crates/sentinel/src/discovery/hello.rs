@@ -1,11 +1,11 @@
-//! What a sentinel says of itself to whoever watches the same master.
+//! The hello message that announces a sentinel to the others that monitor the same master.
 //!
 //! ```text
 //! host,port,id,epoch,master,master-host,master-port,master-epoch,grpc-host:grpc-port,group
 //! ```
 //!
-//! The first eight fields are those of Redis's sentinels. They take no message of another length for
-//! a hello, nor do we: so neither counts the other among its own, though they share a channel.
+//! The first eight fields are Redis Sentinel's. Each side ignores messages with a different field
+//! count, so neither mistakes the other for a peer on a shared channel.
 
 use std::fmt;
 
@@ -16,22 +16,22 @@ use crate::raft::{GroupId, Member};
 
 const BYTES_MAX: usize = 1024;
 
-/// One hello.
+/// A hello message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// Who says it.
+    /// The sender.
     pub(crate) sentinel: Member,
-    /// The group that it belongs to, if it does.
+    /// The sender's Raft group, if any.
     pub(crate) group: Option<GroupId>,
     /// The highest epoch that it knows.
     pub(crate) epoch: u64,
     /// The name of the master that it watches.
     pub(crate) master: String,
-    /// Where that is: host…
+    /// The master's host.
     pub(crate) master_host: String,
-    /// …and port.
+    /// The master's port.
     pub(crate) master_port: u16,
-    /// The epoch in which that became master.
+    /// The epoch in which the master was promoted.
     pub(crate) master_epoch: u64,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for Hello {
 }
 
 impl Hello {
-    /// Reads one; `None` if it is none of ours.
+    /// Parses a message. Returns `None` if it is not a Slotward hello.
     pub(crate) fn parse(text: &str) -> Option<Hello> {
         if text.len() > BYTES_MAX || text.contains(char::is_whitespace) {
             return None;

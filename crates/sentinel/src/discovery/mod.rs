@@ -1,14 +1,14 @@
-//! The groups that the settings name: where their sentinels meet, and who decides about them.
+//! Peer discovery and adoption for the configured groups.
 //!
-//! Sentinels that are told of a server to watch, and not of each other, meet at that server. Each says hello there and
-//! hears who else did: a Slotward node keeps the hellos (`SLOTWARD HELLO`). What comes of that is the sentinels'
-//! group (`raft`).
+//! Sentinels that are configured with a server but not with each other use that server as a
+//! rendezvous: a Slotward node stores their hellos and returns them (`SLOTWARD HELLO`). The
+//! sentinels then form a Raft group (`raft`).
 //!
-//! Every watched group begins in the care of `watched`, as Redis's sentinels do it, whatever its servers are: so it
-//! has failovers from the first moment. When all its servers are Slotward nodes, the log takes it over (`takeover`),
-//! and the leader has the nodes join the sentinels (`adopt`).
+//! Every group starts under `watched`, which uses the Redis Sentinel protocol with any server, so
+//! failover works from the start. Once all its servers are Slotward nodes, the Raft group takes it
+//! over (`takeover`), and the leader invites the nodes to attach (`adopt`).
 //!
-//! **Invariant:** one of the two decides about a group at any place in the log.
+//! **Invariant:** at any log index, only one of the two manages a group.
 
 mod adopt;
 mod hello;
@@ -30,31 +30,31 @@ use crate::say::Limited;
 use crate::watched::Watched;
 use hello::Hello;
 
-/// Between two hellos while there is no group, and once there is.
+/// Hello intervals before and after the Raft group has formed.
 const HELLO_EVERY: Duration = Duration::from_millis(300);
 const HELLO_EVERY_LATER: Duration = Duration::from_secs(2);
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
-/// Before a server that knows no hello is tried again: another may have taken its place.
+/// Retry delay for a server without `SLOTWARD HELLO`, which may be replaced later.
 const STRANGER_PAUSE: Duration = Duration::from_secs(5);
-/// How often clients may have changed what is watched.
+/// Interval between checks for changes to the set of monitored groups.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What the meetings need to know.
+/// State shared by the discovery tasks.
 #[derive(Clone)]
 pub(crate) struct Discovery {
-    /// Whether masters are known by the names under which they are watched.
+    /// Whether masters are announced by their configured hostnames.
     pub(crate) announce_hostnames: bool,
     pub(crate) group: Group,
     pub(crate) control: Control,
     pub(crate) watched: Watched,
 }
 
-/// Where sentinels meet.
+/// The server through which sentinels discover each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// At the server that the settings name.
+    /// The configured server.
     Configured,
-    /// At the master, if that is another by now.
+    /// The current master, if it is a different server.
     Master,
 }
 
@@ -63,7 +63,7 @@ impl Discovery {
     pub(crate) async fn run(self) {
         let mut tended: BTreeMap<String, [JoinHandle<()>; 3]> = BTreeMap::new();
         loop {
-            // One that was removed and named again in a moment begins anew, with all of them.
+            // If a group was removed and quickly added again, restart all its tasks.
             tended.retain(|_, tasks| {
                 let goes_on = tasks.iter().all(|task| !task.is_finished());
                 if !goes_on {
@@ -109,7 +109,9 @@ impl Discovery {
                 Ok(pause) => pause,
                 Err(error) => {
                     let name = &monitor.name;
-                    said.info(|| format!("cannot meet others at {address} ({name}): {error}"));
+                    said.info(|| {
+                        format!("cannot discover sentinels through {address} ({name}): {error}")
+                    });
                     RECONNECT_AFTER
                 }
             };
@@ -117,7 +119,8 @@ impl Discovery {
         }
     }
 
-    /// Says hello over one connection until it breaks, or leads to the wrong place: then it tells how long to wait.
+    /// Exchanges hellos on one connection until it fails or the rendezvous changes. Returns the
+    /// delay before the next attempt.
     async fn greet(
         &self,
         monitor: &Monitor,

@@ -1,15 +1,16 @@
-//! Who decides about a watched group: this sentinel and others like it, one failover at a time, or their log.
+//! Hands a monitored group over from the Redis Sentinel protocol to the Raft group.
 //!
 //! ```text
 //! watched ──► claimed ──► shard of the log ──► released
 //!    ▲           │
-//!    └───────────┘ its master does not come
+//!    └───────────┘ its master does not register
 //! ```
 //!
-//! The leader claims a group for the log when all its servers are Slotward nodes, all its sentinels belong to the group
-//! of the leader, and nothing is wrong with the master. Whoever applies the claim changes no master any more. Then the
-//! master is told to join the sentinels, and what it registers is the log's. If it does not come, the claim is given
-//! up and everybody watches on; a registration that comes after that is refused.
+//! The leader claims a group when all its servers are Slotward nodes, all its sentinels are in the
+//! leader's Raft group, and the master is healthy. A sentinel that applies the claim stops failing
+//! the group over. The master is then invited to attach, and the shard that it registers is managed
+//! by Raft. If it does not register, the claim is released and monitoring resumes; a late
+//! registration is rejected.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -27,27 +28,27 @@ use crate::control::SentinelView;
 use crate::say::Limited;
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// The same while a group changes hands: its clients wait.
+/// Check interval during a takeover, while the group's clients are blocked.
 const LOOK_OFTEN: Duration = Duration::from_millis(30);
-/// For how long a sentinel that belongs to a group has to hear its leader before it takes what it knows for the log.
+/// Time that a member must have had a leader before it treats its topology as current.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// How long the others have to hear of a claim, and whoever they promoted to say so.
+/// Time allowed for peers to apply a claim, and for any replica they promoted to report its role.
 const SETTLE: Duration = Duration::from_millis(300);
-/// How long the master has to come once it has agreed, however near it is.
+/// Base timeout for the master to register after accepting, excluding network latency.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(4);
-/// Between two claims, if nothing came of the first; doubles each time.
+/// Initial and maximum backoff after a failed claim. Doubles each time.
 const CLAIM_AGAIN: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who decides about a group, as far as the log says.
+/// A group's management state, according to the topology.
 enum Standing<'a> {
-    /// The log.
+    /// Managed by the Raft group.
     Shard(&'a Shard),
-    /// Nobody, for a moment.
+    /// Being taken over; briefly unmanaged.
     Claimed,
-    /// Whoever the operator wants.
+    /// Released to the operator.
     Released,
-    /// Those who watch it.
+    /// Managed with the Redis Sentinel protocol.
     Watched,
 }
 
@@ -65,21 +66,21 @@ impl Standing<'_> {
     }
 }
 
-/// What a sentinel remembers while it looks after a group.
+/// The local state of a group's takeover.
 struct Care {
     announced: Announced,
-    /// Since when it hears a leader.
+    /// When a leader became known.
     led: Option<Instant>,
-    /// Since when it sees the claim as the leader; and since when the master has agreed to come.
+    /// When this sentinel first saw the claim as leader, and when the master accepted.
     claimed: Option<Instant>,
     agreed: Option<Instant>,
-    /// Not to claim before this, and how long to wait next time.
+    /// Earliest time of the next claim, and the next backoff.
     claim_at: Instant,
     pause: Duration,
 }
 
 impl Discovery {
-    /// Sees to it that somebody decides about a group for as long as the settings name it.
+    /// Keeps a group managed for as long as it is configured.
     pub(super) async fn tend(self, monitor: Monitor) {
         let mut said = Limited::new(Duration::from_secs(30));
         let mut care = Care {
@@ -105,7 +106,7 @@ impl Discovery {
             if let Err(error) = self.look_after(&monitor, &view, standing, &mut care).await {
                 let name = &monitor.name;
                 tracing::debug!("{name}: {error}");
-                said.info(|| format!("{name} is not all in the sentinels' log: {error}"));
+                said.info(|| format!("{name} is not fully adopted: {error}"));
             }
             tokio::time::sleep(if is_changing { LOOK_OFTEN } else { LOOK_EVERY }).await;
         }
@@ -137,7 +138,7 @@ impl Discovery {
                 } else {
                     Ok(())
                 };
-                // Until all replicas are in the log, whoever leads next may have to tell them.
+                // Until all replicas have registered, the next leader may have to invite them.
                 if survey.is_none_or(|survey| is_whole(shard, &survey)) {
                     self.watched.hand_over(name);
                 }
@@ -149,18 +150,18 @@ impl Discovery {
             }
             Standing::Released => {
                 self.watched.hand_over(name);
-                let how = "it was released: SENTINEL SET name adopt yes takes it up again";
+                let how = "it was released: SENTINEL SET name adopt yes adopts it again";
                 Err(io::Error::other(how))
             }
             Standing::Watched => {
-                // What the log has may not have arrived here yet.
+                // The local topology may lag behind the log.
                 let is_behind = self.group.name().is_some()
                     && care.led.is_none_or(|since| since.elapsed() < CATCH_UP);
                 if is_behind {
                     return Ok(());
                 }
                 if !self.watched.knows(name) {
-                    // A server that is down is taken for the master that the settings call it, as in Redis.
+                    // As in Redis, a configured server that is down is assumed to be the master.
                     let found = master_of(monitor).await;
                     let (host, port) =
                         found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
@@ -172,7 +173,7 @@ impl Discovery {
         }
     }
 
-    /// Claims a group that the log can manage.
+    /// Claims a group if it is eligible for takeover.
     async fn claim(&self, name: &str, view: &SentinelView, care: &Care) -> io::Result<()> {
         let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= care.claim_at)
         else {
@@ -183,7 +184,7 @@ impl Discovery {
         match survey.makeup {
             Makeup::Mixed(other) => {
                 let why = format!(
-                    "{other} is no Slotward node, so it is watched as Redis's sentinels do it"
+                    "{other} is not a Slotward node, so the Redis Sentinel protocol is used"
                 );
                 Err(io::Error::other(why))
             }
@@ -197,7 +198,7 @@ impl Discovery {
         }
     }
 
-    /// Has the master of a claimed group join the sentinels, or gives the claim up.
+    /// Invites the master of a claimed group to attach, or releases the claim.
     async fn take_over(
         &self,
         monitor: &Monitor,
@@ -210,7 +211,7 @@ impl Discovery {
             return Ok(());
         }
         let outcome = if care.agreed.is_some() {
-            Err(io::Error::other("its master has agreed to come, and does not"))
+            Err(io::Error::other("its master accepted adoption but did not register"))
         } else {
             self.call_master(monitor, view).await
         };
@@ -227,7 +228,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// How long a master that has agreed has to register. It asks, and hears of the log's answer, a few times.
+    /// Timeout for a master to register after accepting. Registration takes several round trips.
     fn time_to_come(&self, view: &SentinelView) -> Duration {
         let way = view.group.members.keys().map(|id| self.group.distance(*id)).max();
         GIVE_UP_AFTER + way.unwrap_or_default() * 10
@@ -245,7 +246,7 @@ impl Discovery {
         self.tell(monitor, ("ATTEND", group), &master, &sentinels(view)).await
     }
 
-    /// A failover that began before the claim may have promoted somebody.
+    /// A failover that started before the claim may have promoted a replica.
     async fn check_roles(
         &self,
         monitor: &Monitor,
@@ -255,7 +256,7 @@ impl Discovery {
         if report_of(monitor, master).await?.role != Role::Master {
             return Err(io::Error::other("its master has just changed"));
         }
-        // All at once: clients wait meanwhile.
+        // Concurrently, since clients are blocked meanwhile.
         let mut asked = JoinSet::new();
         for replica in survey.replicas.clone() {
             let monitor = monitor.clone();
@@ -279,7 +280,7 @@ impl Discovery {
     }
 }
 
-/// Whether the log has as many nodes as the group had when it was watched.
+/// Whether the shard is served and has at least as many nodes as before the takeover.
 fn is_whole(shard: &Shard, survey: &Survey) -> bool {
     shard.phase == Phase::Served && shard.members.len() > survey.replicas.len()
 }

@@ -1,7 +1,7 @@
-//! What failovers lost, as a number that only grows.
+//! A monotonic counter of bytes lost in failovers.
 //!
-//! The topology remembers the last changes of master and forgets older ones, so their sum falls. What was lost before
-//! this sentinel was first asked is not counted: after a restart it would look like a new loss.
+//! The topology keeps only recent master changes, so their sum can decrease. Losses before the
+//! first scrape are not counted: after a restart they would look new.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use slotward_topology::{ShardId, Topology};
 use slotward_types::Epoch;
 
-/// By shard: the last change that is counted, and the sum.
+/// Per shard: the epoch of the last counted change, and the total.
 #[derive(Debug, Default)]
 pub(super) struct Lost(Mutex<Option<BTreeMap<ShardId, (Epoch, u64)>>>);
 

@@ -25,7 +25,7 @@ pub(super) async fn answer(http: &Http) -> Response {
     Response::ok(slotward_metrics::CONTENT_TYPE, out.render())
 }
 
-/// What exporters ask a sentinel for.
+/// Adds the per-master metrics that exporters collect from a sentinel.
 fn masters(http: &Http, view: &SentinelView, out: &mut Exposition) {
     let ask = |words: &[&str]| resp::ask(&http.server, view, words);
     let is_well = |fields: &Vec<(String, String)>| {
@@ -56,7 +56,7 @@ pub(super) fn entries(reply: &Value) -> Vec<Vec<(String, String)>> {
     reply.as_array().unwrap_or_default().iter().map(fields).collect()
 }
 
-/// What only the sentinels of a cluster know.
+/// Adds the shard and node metrics from the topology.
 fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
     let flag = |holds: bool| f64::from(u8::from(holds));
     out.add(&metrics::HAS_LEADER, &[], flag(view.can_decide()));
@@ -79,7 +79,7 @@ fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
     }
 }
 
-/// Replicas that may take the master's place, and are there to do it.
+/// Counts the reachable in-sync replicas.
 fn promotable(view: &SentinelView, shard: &Shard) -> usize {
     let members = shard.in_sync.members.iter().filter(|member| member.node != shard.master.node);
     let heard = members.filter_map(|member| view.nodes.get(&member.node));

@@ -1,7 +1,7 @@
-//! A sentinel's HTTP port: its own metrics, those of the nodes that it knows, whether all is well, and the console.
+//! A sentinel's HTTP port: its own metrics, its nodes' metrics, health checks and the console.
 //!
-//! A node that is gone cannot say so. So Prometheus asks for it here, as it would ask an exporter. Nobody else is asked:
-//! only members of the topology and of watched groups ([`scrape`]).
+//! A dead node cannot report itself down, so Prometheus scrapes it through the sentinel, as through
+//! an exporter. Only members of the topology and of watched groups are valid targets ([`scrape`]).
 
 mod lost;
 mod metrics;
@@ -19,14 +19,14 @@ use crate::resp::{self, Server};
 use lost::Lost;
 use scrape::Access;
 
-/// Gives way to the threads that watch the nodes.
+/// Lower priority than the threads that monitor the nodes.
 const NICENESS: i32 = 10;
 
-/// What the port serves.
+/// The HTTP server's state.
 struct Http {
     server: Arc<Server>,
     security: Security,
-    /// Host names by which it is known.
+    /// The accepted host names.
     names: Vec<String>,
     lost: Lost,
     access: Access,
@@ -34,18 +34,18 @@ struct Http {
     has_console: bool,
 }
 
-/// Serves those who connect to these, on a thread that does nothing else.
+/// Serves HTTP on these listeners. Must run on a dedicated thread.
 pub(crate) async fn serve(
     listeners: Vec<std::net::TcpListener>,
     server: Arc<Server>,
     config: SentinelConfig,
 ) {
-    // Best effort: without it, scrapes cost the others a little more.
+    // Best effort: on failure, scrapes compete with the other threads.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     let settings = config.settings.settings();
     let announced = [&settings.sentinel_announce_ip, &settings.announce_ip];
     let console = Console::new(slotward_console::Options {
-        // They are told with each request: nodes come and go.
+        // Set on each request, since the nodes change.
         seeds: Vec::new(),
         security: match config.links_tls() {
             Some(tls) => slotward_console::Security::Server(tls),
@@ -93,7 +93,7 @@ impl Site for Http {
         self.security.clone()
     }
 
-    /// As for clients: a sentinel without a password serves everybody.
+    /// As on the RESP port, a sentinel without a password accepts all clients.
     fn lets_in(&self, _: IpAddr) -> bool {
         true
     }

@@ -1,10 +1,10 @@
-//! Which paths there are.
+//! The HTTP routes.
 
 use slotward_http::{Access, Answer, Request, Response, Route, Status};
 
 use super::{Http, metrics, scrape};
 
-/// All of them. Whatever else is to be served on this port gets its rows here.
+/// The route table. Add new endpoints here.
 pub(super) const ROUTES: &[Route<Http>] = &[
     Route {
         path: "/metrics",
@@ -35,7 +35,7 @@ pub(super) const ROUTES: &[Route<Http>] = &[
     Route { path: "/health/ready", access: Access::Anybody, answer: ready },
 ];
 
-/// The console asks nodes, as their users. Which there are, this sentinel knows.
+/// The console queries nodes with the user's credentials. The sentinel supplies their addresses.
 async fn console(http: &Http, request: &Request) -> Response {
     if let Some(view) = http.server.control.view().await {
         http.console.look_at(scrape::addresses(http, &view));
@@ -47,7 +47,7 @@ fn alive<'a>(_: &'a Http, _: &'a Request) -> Answer<'a> {
     Box::pin(async { Response::text(Status::OK, "alive") })
 }
 
-/// Ready is who has a leader that can decide: then nodes can be helped.
+/// Ready if the group has a leader and a quorum, so that it can fail nodes over.
 fn ready<'a>(http: &'a Http, _: &'a Request) -> Answer<'a> {
     Box::pin(async {
         match http.server.control.view().await.map(|view| view.can_decide()) {

@@ -1,4 +1,4 @@
-//! `/scrape?target=` and `/discover-cluster-nodes`, as `redis_exporter` has them.
+//! `/scrape?target=` and `/discover-cluster-nodes`, compatible with `redis_exporter`.
 
 use std::io;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::config::SentinelConfig;
 use crate::control::SentinelView;
 use crate::{link, resp};
 
-/// How nodes are spoken to, and who we are to them unless the request says it.
+/// TLS settings and default credentials for scraping nodes.
 pub(super) struct Access {
     tls: Option<Arc<Tls>>,
-    /// Whether nodes are never spoken to in the clear.
+    /// Whether plaintext connections to nodes are disabled.
     only_tls: bool,
     login: Credentials,
-    /// How servers of watched groups are spoken to, if that is over TLS.
+    /// The TLS configuration for servers of watched groups, if they use TLS.
     servers_tls: Option<Arc<Tls>>,
 }
 
@@ -41,7 +41,7 @@ impl Access {
     }
 }
 
-/// A server that may be asked.
+/// An allowed scrape target.
 struct Target {
     host: String,
     port: u16,
@@ -54,7 +54,7 @@ impl Target {
         self.port == port && self.host == host
     }
 
-    /// As exporters are told it.
+    /// The target's URL, in exporter format.
     fn address(&self) -> String {
         let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
         let (host, port) = (&self.host, self.port);
@@ -65,13 +65,16 @@ impl Target {
     }
 }
 
-/// The metrics of a node, or that it does not answer.
+/// Returns a node's metrics, or reports it as unreachable.
 pub(super) async fn answer(http: &Http, request: &Request) -> Response {
     let Some(told) = request.asked("target").filter(|told| !told.is_empty()) else {
-        return Response::text(Status::BAD_REQUEST, "which node? ?target=redis://HOST:PORT");
+        return Response::text(
+            Status::BAD_REQUEST,
+            "missing target: use ?target=redis://HOST:PORT",
+        );
     };
     let Some((host, port)) = parse(told) else {
-        let line = "the target is no address: write redis://HOST:PORT";
+        let line = "invalid target: expected redis://HOST:PORT";
         return Response::text(Status::BAD_REQUEST, line);
     };
     let Some(view) = http.server.control.view().await else {
@@ -79,8 +82,7 @@ pub(super) async fn answer(http: &Http, request: &Request) -> Response {
     };
     let targets = targets(http, &view);
     let Some(target) = targets.iter().find(|target| target.is_at(host, port)) else {
-        let line =
-            "the target is no node that this sentinel watches: /discover-cluster-nodes lists them";
+        let line = "the target is not monitored by this sentinel: see /discover-cluster-nodes";
         return Response::text(Status::FORBIDDEN, line);
     };
     let text = match ask(target, request.credentials.as_ref()).await {
@@ -103,7 +105,7 @@ pub(super) async fn discover(http: &Http) -> Response {
     Response::ok("application/json", text)
 }
 
-/// Where all nodes are, as `HOST:PORT`.
+/// Returns all nodes' addresses as `HOST:PORT`.
 pub(super) fn addresses(http: &Http, view: &SentinelView) -> Vec<String> {
     let targets = targets(http, view);
     targets.iter().map(|target| format!("{}:{}", target.host, target.port)).collect()
@@ -117,8 +119,8 @@ fn parse(target: &str) -> Option<(&str, u16)> {
     host_port::parse(place)
 }
 
-/// Everybody who may be asked: the nodes of the topology, and the servers of groups that are watched as Redis's
-/// sentinels do it.
+/// Returns all allowed targets: the nodes of the topology, and the servers monitored with the Redis
+/// Sentinel protocol.
 fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
     let (access, topology) = (&http.access, &view.topology);
     let mut targets: Vec<Target> = topology.nodes.values().map(|node| access.node(node)).collect();
@@ -163,12 +165,12 @@ impl Access {
     }
 }
 
-/// What the server says of itself. It knows us, or the user who asks.
+/// Fetches the server's `INFO`, using the configured credentials or else those of the request.
 async fn ask(target: &Target, told: Option<&Credentials>) -> io::Result<String> {
     let mut client = link::connect(&target.host, target.port, target.tls.as_deref()).await?;
     let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(told);
     if let Some(Credentials { user, password }) = login {
-        // A server without a password refuses ours, and answers.
+        // A server without a password rejects `AUTH`, but still serves `INFO`.
         client.log_in(user, password).await?;
     }
     client.ask_text(&["INFO", "everything", slotward_metrics::SECTION]).await

@@ -1,5 +1,5 @@
-//! How far the other members are, measured by their answers to small questions, and how much time what is sent there
-//! may take.
+//! Round-trip time (RTT) estimates for the other members, measured with small requests, and the RPC
+//! timeouts derived from them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,20 +9,20 @@ use super::RaftId;
 use super::group::Group;
 use super::pace::Pace;
 
-/// Answers that are remembered. The fastest of them is the way; what others took beyond that, they waited.
+/// Number of samples kept. The minimum is the RTT; any excess is queueing delay.
 const ANSWERS: usize = 8;
-/// A first answer also waits for the connection.
+/// The first sample includes connection setup.
 const ANSWERS_MIN: usize = 2;
-/// One that has not answered for so long is not counted upon.
+/// A member without a reply for this long is ignored.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// What every call may take, however near the other is: its disk may be busy.
+/// Base timeout of every RPC, regardless of RTT: the peer's disk may be busy.
 const ANSWER: Duration = Duration::from_millis(500);
-/// What a new connection sends at once; it doubles that with every answer.
+/// TCP's initial congestion window, which doubles every round trip.
 const FIRST_BYTES: usize = 14_000;
-/// The slowest way on which a group still has to work.
+/// The lowest supported throughput.
 const BYTES_PER_SECOND: usize = 256 << 10;
 
-/// How far the others are. Clones share it.
+/// RTT estimates by member. Shared by clones.
 #[derive(Clone, Default)]
 pub(super) struct Distances(Arc<Mutex<BTreeMap<RaftId, Answers>>>);
 
@@ -42,7 +42,7 @@ impl Distances {
         self.0.lock().expect("no holder of this lock panics")
     }
 
-    /// A member has answered a small question within this time.
+    /// Records an RTT sample for a member.
     pub(super) fn answered(&self, id: RaftId, took: Duration) {
         let mut all = self.lock();
         let answers = all
@@ -55,13 +55,13 @@ impl Distances {
         }
     }
 
-    /// The way to this member and back; nothing while that is not known.
+    /// Returns the RTT to this member, or zero if unknown.
     pub(super) fn to(&self, id: RaftId) -> Duration {
         self.lock().get(&id).and_then(Answers::way).unwrap_or_default()
     }
 
-    /// Within which time enough voters answer that they are a majority with `me`, and within which all do that answer.
-    /// None: too few answer.
+    /// Returns the RTT to a majority of the voters (counting `me`), and to all responsive voters.
+    /// `None` if too few respond.
     pub(super) fn of_voters(
         &self,
         me: RaftId,
@@ -79,17 +79,17 @@ impl Distances {
 }
 
 impl Group {
-    /// A member has answered a small question within this time.
+    /// Records an RTT sample for a member.
     pub(crate) fn answered(&self, id: RaftId, took: Duration) {
         self.inner.network.distances.answered(id, took);
     }
 
-    /// The way to a member and back, as far as it is known.
+    /// Returns the RTT to a member, or zero if unknown.
     pub(crate) fn distance(&self, id: RaftId) -> Duration {
         self.inner.network.distances.to(id)
     }
 
-    /// Gives Raft the time that those who vote need to hear of each other.
+    /// Scales Raft's timeouts to the RTT between the voters.
     pub(crate) fn keep_pace(&self) {
         let voters = self.status().voters;
         let ways = self.inner.network.distances.of_voters(self.raft_id(), &voters);
@@ -99,13 +99,13 @@ impl Group {
         if (before.percent > 100) != (pace.percent > 100) {
             let (way, percent) = (majority.as_millis(), pace.percent);
             tracing::info!(
-                "a majority of the sentinels is {way} ms away: elections take {percent} % of their time"
+                "a majority of the sentinels is {way} ms away: election timeouts are scaled to {percent} %"
             );
         }
     }
 }
 
-/// How long so many bytes and the answer to them may be on their way.
+/// Returns the timeout for sending `bytes` and receiving the reply.
 pub(super) fn patience(bytes: usize, way: Duration) -> Duration {
     let rounds = 2 + (bytes / FIRST_BYTES + 1).ilog2();
     let sending = Duration::from_millis((bytes * 1000 / BYTES_PER_SECOND) as u64);
@@ -161,7 +161,7 @@ mod tests {
         assert!(patience(0, ms(0)) >= ms(500));
         assert!(patience(0, ms(300)) >= ms(500 + 2 * 300));
         assert!(patience(1 << 20, ms(0)) >= ms(4000));
-        // Half a megabyte on a new connection to the other side of the world takes seven ways there and back.
+        // Half a megabyte on a new intercontinental connection takes seven round trips.
         assert!(patience(500_000, ms(300)) >= ms(7 * 300 + 1900));
     }
 }

@@ -1,8 +1,8 @@
 //! Version negotiation: which features all members of the group support.
 //!
-//! Members announce their features in every greeting. For a member that has not been heard since this process started,
-//! what the whole group last supported counts. That is kept in a file and not in the log, which stays readable for older
-//! versions until a feature is used.
+//! Members announce their features in every hello. A member that has not been seen since startup is
+//! assumed to have the group's last known features. Those are stored in a file rather than the log,
+//! so that older versions can read the log until a feature is used.
 //!
 //! **Invariant:** the leader appends no entry that a member is known to be unable to decode.
 
@@ -20,18 +20,18 @@ use crate::disk;
 
 const FILE: &str = "features";
 
-/// What the members have announced.
+/// The features that members have announced.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     by_member: BTreeMap<RaftId, Features>,
     keys_serials: BTreeMap<RaftId, u64>,
-    /// What all members supported when that was last known.
+    /// The last known features common to all members.
     by_group: Features,
     on_disk: Features,
 }
 
 impl Announced {
-    /// Reads what an earlier run knew. Without a readable file nothing is known.
+    /// Loads the stored features. A missing or unreadable file means none.
     pub(super) fn read(dir: &Path) -> Announced {
         let text =
             disk::read(dir, FILE).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok());
@@ -60,7 +60,7 @@ impl Group {
         Sentinel { features: Features::ALL.0, keys_serial, ..self.me().into() }
     }
 
-    /// Records what another sentinel says of itself.
+    /// Records a peer's announced features and key serial.
     pub(super) fn note_features(&self, sentinel: &Sentinel) {
         if let Ok(member) = Member::try_from(sentinel.clone()) {
             self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
@@ -68,7 +68,7 @@ impl Group {
         }
     }
 
-    /// Records what the reply to a greeting says of versions.
+    /// Records the features and term from a hello reply.
     pub(crate) fn note_reply(&self, reply: &HelloReply) {
         let Some(sentinel) = &reply.sentinel else { return };
         self.note_features(sentinel);
@@ -90,7 +90,7 @@ impl Group {
         announced.keys_serials.get(&member).copied().filter(|_| is_supported)
     }
 
-    /// What all members support.
+    /// Returns the features that all members support.
     pub(crate) fn features(&self) -> Features {
         let (status, announced) = (self.inner.status.borrow(), self.announced());
         if status.members.is_empty() {
@@ -100,7 +100,7 @@ impl Group {
         others.map(|id| announced.of(*id)).fold(Features::ALL, Features::intersection)
     }
 
-    /// The entry in the form that the log gets.
+    /// Converts the entry to the form to append to the log.
     ///
     /// # Errors
     /// When a member could not decode it.
@@ -120,7 +120,7 @@ impl Group {
         Ok(delta.unwrap_or(entry))
     }
 
-    /// Keeps what the group supports for the next run, and forgets sentinels that are no members.
+    /// Persists the group's features and drops the state of non-members.
     pub(super) async fn store_features(&self) {
         let (features, members) = (self.features(), self.status().members);
         {

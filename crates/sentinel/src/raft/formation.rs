@@ -1,13 +1,13 @@
-//! How sentinels that find each other agree, once and for ever, on the group they form.
+//! Bootstrap consensus: sentinels that discover each other agree exactly once on the group to form.
 //!
-//! A state machine without I/O, time or randomness: one decision of the Paxos kind. What is decided
-//! is a [`Plan`]: the group's name and its first members. Whoever is asked keeps its promises in a
-//! [`Ledger`], which is on disk before the answer leaves. A plan is decided when `needed` sentinels
-//! have accepted it under one ballot; a later attempt learns of it from any one of them, since two
-//! sets of `needed` overlap as long as `needed` is more than half of all sentinels.
+//! Single-decree Paxos, as a state machine without I/O, time or randomness. The value is a
+//! [`Plan`]: the group's name and initial members. An acceptor keeps its promises in a [`Ledger`],
+//! which is persisted before it replies. A plan is chosen when `needed` sentinels have accepted it
+//! under one ballot. Any later attempt learns of it, since two quorums intersect as long as
+//! `needed` is a majority of all sentinels.
 //!
-//! **Invariant:** a sentinel that belongs to a group, decided or heard of from a member, answers
-//! every other attempt with that group, and never leaves it.
+//! **Invariant:** once a sentinel belongs to a group, by decision or by contact with a member, it
+//! replies to every attempt with that group and never leaves it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +17,7 @@ use slotward_types::NodeId;
 
 use super::{Member, RaftId};
 
-/// More sentinels than are ever there at once.
+/// Sanity limit on the number of members in a plan.
 const MEMBERS_MAX: usize = 64;
 
 /// The name of a group: random, chosen with its plan.
@@ -31,31 +31,31 @@ impl fmt::Display for GroupId {
 }
 
 impl GroupId {
-    /// Reads what [`fmt::Display`] writes.
+    /// Parses the [`fmt::Display`] format.
     pub(crate) fn parse(text: &str) -> Option<GroupId> {
         let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         digits.then(|| u128::from_str_radix(text, 16).ok().map(GroupId)).flatten()
     }
 }
 
-/// An attempt's number. Later ones are greater, and no two sentinels use the same.
+/// A Paxos ballot number: increasing, and unique per sentinel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     round: u64,
     by: RaftId,
 }
 
-/// A group as it is to be formed.
+/// A proposed group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     /// Its name.
     pub(crate) group: GroupId,
-    /// Its first members.
+    /// Its initial members.
     pub(crate) members: BTreeMap<RaftId, Member>,
 }
 
 impl Plan {
-    /// Whether it can be one: a stranger's word is not taken for it.
+    /// Validates a plan from an untrusted source.
     pub(crate) fn is_sound(&self) -> bool {
         let sound = |(id, member): (&RaftId, &Member)| {
             member.id.parse::<NodeId>().is_ok() && super::raft_id(member) == *id
@@ -64,42 +64,42 @@ impl Plan {
     }
 }
 
-/// What a sentinel has bound itself to.
+/// The acceptor's durable state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     promised: Ballot,
     accepted: Option<(Ballot, Plan)>,
     group: Option<GroupId>,
-    /// The plan of that group, if this sentinel learned of it so.
+    /// The group's plan, if known.
     plan: Option<Plan>,
 }
 
-/// What one sentinel asks another.
+/// A Paxos request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    /// To answer no lower ballot from now on, and to say what it has accepted.
+    /// Phase 1: promise to reject lower ballots, and return any accepted plan.
     Prepare(Ballot),
-    /// To accept the plan under this ballot.
+    /// Phase 2: accept the plan under this ballot.
     Accept(Ballot, Plan),
-    /// To take note that the plan is decided.
+    /// Announces the chosen plan.
     Decided(Plan),
 }
 
-/// What is answered.
+/// A Paxos reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The ballot's promise, and what was accepted under a lower one.
+    /// A promise for the ballot, with any plan accepted under a lower one.
     Promised(Ballot, Option<(Ballot, Plan)>),
     /// The plan is accepted under the ballot.
     Accepted(Ballot),
     /// A higher ballot has been promised.
     Refused(Ballot),
-    /// It belongs to a group; the plan if it knows it.
+    /// The acceptor already belongs to a group. Includes the plan, if known.
     Formed(GroupId, Option<Plan>),
 }
 
 impl Ask {
-    /// Whether it is one that a sentinel could ask.
+    /// Whether the request is well-formed.
     pub(crate) fn is_sound(&self) -> bool {
         match self {
             Ask::Prepare(_) => true,
@@ -109,7 +109,7 @@ impl Ask {
 }
 
 impl Answer {
-    /// Whether it is one that a sentinel could give.
+    /// Whether the reply is well-formed.
     pub(crate) fn is_sound(&self) -> bool {
         match self {
             Answer::Promised(_, Some((_, plan))) | Answer::Formed(_, Some(plan)) => plan.is_sound(),
@@ -118,7 +118,7 @@ impl Answer {
     }
 }
 
-/// One sentinel's part in the decision.
+/// One sentinel's proposer and acceptor state.
 #[derive(Debug, Clone)]
 pub(crate) struct Formation {
     id: RaftId,
@@ -130,21 +130,21 @@ pub(crate) struct Formation {
 struct Attempt {
     ballot: Ballot,
     needed: usize,
-    /// What is proposed if nobody has accepted a plan before.
+    /// The plan to propose if no acceptor has accepted one.
     wish: Plan,
     promises: BTreeMap<RaftId, Option<(Ballot, Plan)>>,
-    /// What is proposed, once enough have promised.
+    /// The proposed plan, once a quorum has promised.
     plan: Option<Plan>,
     accepted: BTreeSet<RaftId>,
 }
 
 impl Formation {
-    /// Goes on with what `id` has bound itself to.
+    /// Resumes from the persisted ledger of `id`.
     pub(crate) fn new(id: RaftId, ledger: Ledger) -> Formation {
         Formation { id, ledger, attempt: None }
     }
 
-    /// What has to be on disk before anything that a call returned leaves this sentinel.
+    /// The state to persist before sending any returned message.
     pub(crate) fn ledger(&self) -> &Ledger {
         &self.ledger
     }
@@ -159,7 +159,7 @@ impl Formation {
         self.ledger.plan.as_ref().filter(|plan| plan.members.contains_key(&self.id))
     }
 
-    /// Answers another sentinel.
+    /// Handles another sentinel's request.
     pub(crate) fn answer(&mut self, ask: Ask) -> Answer {
         if let Some(group) = self.ledger.group {
             return Answer::Formed(group, self.ledger.plan.clone());
@@ -184,10 +184,13 @@ impl Formation {
         }
     }
 
-    /// Begins an attempt that needs so many sentinels, this one included, to form a group as
-    /// wished. None: it belongs to a group already.
+    /// Starts an attempt with a quorum of `needed`, including this sentinel. Returns `None` if it
+    /// already belongs to a group.
     pub(crate) fn begin(&mut self, needed: usize, wish: Plan) -> Option<Ask> {
-        assert!(needed > 0 && wish.members.contains_key(&self.id), "who asks takes part");
+        assert!(
+            needed > 0 && wish.members.contains_key(&self.id),
+            "the proposer must be a member of its plan"
+        );
         if self.ledger.group.is_some() {
             return None;
         }
@@ -200,7 +203,7 @@ impl Formation {
         Some(next.unwrap_or(Ask::Prepare(ballot)))
     }
 
-    /// Takes an answer to what was asked; what to ask everybody next, if anything.
+    /// Handles a reply. Returns the next request to broadcast, if any.
     pub(crate) fn on_answer(&mut self, from: RaftId, answer: Answer) -> Option<Ask> {
         match answer {
             Answer::Formed(group, plan) => {
@@ -218,7 +221,7 @@ impl Formation {
         }
     }
 
-    /// It has heard from a member that it belongs to this group. False: it belongs to another.
+    /// Joins this group after contact with a member. Returns `false` if it belongs to another.
     pub(crate) fn belong(&mut self, group: GroupId, plan: Option<Plan>) -> bool {
         if self.ledger.group.is_some_and(|mine| mine != group) {
             return false;
@@ -245,14 +248,14 @@ impl Formation {
         if attempt.promises.len() < attempt.needed {
             return None;
         }
-        // What may have been decided already is what has been accepted under the highest ballot.
+        // The plan accepted under the highest ballot may already be chosen.
         let accepted = attempt.promises.values().flatten();
         let plan =
             accepted.max_by_key(|(ballot, _)| *ballot).map_or(&attempt.wish, |(_, plan)| plan);
         let plan = plan.clone();
         attempt.plan = Some(plan.clone());
         let mine = self.answer(Ask::Accept(ballot, plan.clone()));
-        // It promised a higher ballot meanwhile: then this attempt is over.
+        // Abort if we have promised a higher ballot in the meantime.
         let Answer::Accepted(_) = mine else {
             self.attempt = None;
             return None;

@@ -1,5 +1,5 @@
-//! This sentinel's part in the group: starting it, proposing, watching. How it comes to belong to
-//! one is in `membership`.
+//! The local Raft member: startup, proposals and status. See `membership` for forming and joining a
+//! group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,36 +28,36 @@ use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, l
 use crate::config::Hosted;
 use crate::say::{Failure, Limited};
 
-/// Who this sentinel is, where it keeps its log, and who else belongs to its group.
+/// The local Raft member's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupConfig {
     /// This sentinel.
     pub(crate) me: Member,
-    /// The folder of the log and the snapshots; it exists.
+    /// The directory for the log and snapshots. Must exist.
     pub(crate) dir: PathBuf,
     /// The gRPC addresses of all members, this one included; empty if they find each other.
     pub(crate) peers: BTreeSet<String>,
     /// The gRPC addresses of some others.
     pub(crate) seeds: BTreeSet<String>,
-    /// How other members are connected to.
+    /// Opens connections to other members.
     pub(crate) connector: Connector,
     /// Whether sentinels that are not among `peers` may belong to the group.
     pub(crate) open: bool,
-    /// Whether it lives in a data node, as all members do then.
+    /// Set if this sentinel, and so every member, is embedded in a data node.
     pub(crate) hosted: Option<Hosted>,
-    /// Whether there is a server at which sentinels meet.
+    /// Whether there is a rendezvous server for peer discovery.
     pub(crate) meets: bool,
-    /// How many sentinels at least form a group.
+    /// Minimum number of sentinels needed to form a group.
     pub(crate) quorum: usize,
     /// Milliseconds between a leader's heartbeats.
     pub(crate) heartbeat_ms: u64,
-    /// Least and most milliseconds of silence, beyond the leader's lease, before an election.
+    /// Minimum and maximum election timeout in milliseconds, on top of the leader's lease.
     pub(crate) election_ms: (u64, u64),
     /// Entries between two snapshots.
     pub(crate) snapshot_every: u64,
 }
 
-/// Why the group could not be started.
+/// An error starting the Raft member.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum GroupError {
@@ -69,35 +69,35 @@ pub enum GroupError {
     Formation(std::io::Error),
     #[error(
         "{0} holds a Raft log and no record of the group that it belongs to: restore the file \
-         'formation', or remove the sentinel's folder and let it join its group anew"
+         'formation', or remove the sentinel's directory and let it rejoin its group"
     )]
     NoRecord(PathBuf),
     #[error(
         "{0}: the snapshot is missing, or older than the log that is left. Restore it, or remove \
-         this sentinel's folder and let it join its group anew"
+         this sentinel's directory and let it rejoin its group"
     )]
     NoSnapshot(PathBuf),
     #[error(
-        "{dir} is a copy of the folder of the sentinel that runs at {original}: two processes cannot be one sentinel. \
-To add a sentinel, start it with an empty folder"
+        "{dir} is a copy of the directory of the sentinel that runs at {original}: two processes \
+         cannot share a sentinel id. To add a sentinel, start it with an empty directory"
     )]
     Cloned { dir: PathBuf, original: String },
     #[error("{0}")]
     Raft(String),
 }
 
-/// Why a proposal has no outcome.
+/// The reason a proposal has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProposeError {
     /// It was not accepted and does not take effect.
-    #[error("this sentinel does not lead its group")]
+    #[error("this sentinel is not the leader")]
     NotLeader,
     /// It may take effect, now or later, or never.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
 }
 
-/// How the group stands, as this member knows it.
+/// This member's view of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     /// The leader, if one is known.
@@ -106,14 +106,14 @@ pub(crate) struct Status {
     pub(crate) leading: bool,
     /// The Raft term.
     pub(crate) term: u64,
-    /// All members by their number.
+    /// All members by Raft id.
     pub(crate) members: BTreeMap<RaftId, Member>,
-    /// Which of them vote.
+    /// The voting members.
     pub(crate) voters: BTreeSet<RaftId>,
 }
 
 impl Status {
-    /// Where those who vote are reached, [as nodes read it](Member::both_ports).
+    /// Returns the voters' addresses, [in the format that nodes parse](Member::both_ports).
     pub(crate) fn voting(&self) -> Vec<String> {
         let voting = self.members.iter().filter(|(id, _)| self.voters.contains(id));
         voting.map(|(_, member)| member.both_ports()).collect()
@@ -136,17 +136,17 @@ pub(super) struct Inner {
     pub(super) meets: bool,
     pub(super) quorum: usize,
     pub(super) dir: PathBuf,
-    /// The least time before an election.
+    /// The minimum election timeout.
     pub(super) election: Duration,
-    /// Where members may be that have not answered there yet, and since when an operator has said so.
+    /// Operator-supplied member addresses that have not replied yet, with the time each was added.
     pub(super) introduced: Mutex<BTreeMap<String, Instant>>,
     pub(super) machine: StateMachine,
-    /// What this sentinel has bound itself to; held while that is written.
+    /// The Paxos state. Locked while it is persisted.
     pub(super) formation: tokio::sync::Mutex<Formation>,
     /// The group it belongs to, once it does.
     pub(super) name: Arc<OnceLock<GroupId>>,
     pub(super) acquaintances: Mutex<Acquaintances>,
-    /// Members that ask for a place that they have: since when, and when last.
+    /// Times of the first and last join request from sentinels that are already members.
     pub(super) asking: Mutex<BTreeMap<RaftId, (Instant, Instant)>>,
     pub(super) failure: Failure,
     /// The features of the other members.
@@ -157,16 +157,16 @@ pub(super) struct Inner {
     pub(super) newest_term: AtomicU64,
     raft: Raft,
     pub(super) log: LogStore,
-    /// Where the log ended when this run began.
+    /// The last log index at startup.
     log_end: u64,
     pub(super) network: Network,
     pub(super) status: watch::Receiver<Status>,
 }
 
 impl Group {
-    /// Reads what is on disk and starts Raft, and the task that forms or joins the group if this
-    /// member does not belong to one yet. Also the topology of the snapshot; every later one goes to
-    /// `on_applied`. A disk that fails later is reported to `failure`.
+    /// Loads the state from disk, and starts Raft and the task that forms or joins a group. Also
+    /// returns the snapshot's topology; later ones go to `on_applied`. Later disk errors are
+    /// reported to `failure`.
     pub(crate) async fn start(
         config: GroupConfig,
         on_applied: OnApplied,
@@ -242,7 +242,7 @@ impl Group {
         &self.inner.me
     }
 
-    /// This sentinel's number.
+    /// This sentinel's Raft id.
     pub(crate) fn raft_id(&self) -> RaftId {
         self.inner.raft_id
     }
@@ -251,27 +251,27 @@ impl Group {
         &self.inner.raft
     }
 
-    /// The last entry that the log held when this run began.
+    /// The last log index at startup.
     pub(crate) fn log_end(&self) -> u64 {
         self.inner.log_end
     }
 
-    /// The last entry that this sentinel has applied.
+    /// The last applied index.
     pub(crate) fn applied_index(&self) -> Option<u64> {
         self.inner.machine.applied().map(|id| id.index())
     }
 
-    /// What happened to the cluster, as far as the log has it.
+    /// The committed cluster history.
     pub(crate) fn history(&self) -> Arc<ClusterHistory> {
         self.inner.machine.history()
     }
 
-    /// How the group stands now.
+    /// The group's current status.
     pub(crate) fn status(&self) -> Status {
         self.inner.status.borrow().clone()
     }
 
-    /// How the group stands, with every change.
+    /// Subscribes to status changes.
     pub(crate) fn watch(&self) -> watch::Receiver<Status> {
         self.inner.status.clone()
     }
@@ -292,12 +292,12 @@ impl Group {
         match timeout(limit, self.raft().client_write(Proposal(entry))).await {
             Ok(Ok(written)) => Ok(written.data),
             Ok(Err(error)) => Err(propose_error(error)),
-            Err(_) => Err(ProposeError::Unknown("no majority answered in time".into())),
+            Err(_) => Err(ProposeError::Unknown("timed out waiting for a majority".into())),
         }
     }
 
-    /// Hands leadership to another voter, if this member leads, so that a planned stop costs no
-    /// election. `answers` tells who would take it.
+    /// Transfers leadership to a voter that `is_reachable`, so that a planned shutdown needs no
+    /// election timeout. Does nothing on a follower.
     pub(crate) async fn hand_over(&self, answers: impl Fn(RaftId) -> bool) {
         let status = self.status();
         if !status.leading {
@@ -319,9 +319,9 @@ impl Group {
     }
 }
 
-/// The number that goes with a sentinel's id.
+/// Derives the Raft id from a sentinel's id.
 pub(crate) fn raft_id(member: &Member) -> RaftId {
-    let id: NodeId = member.id.parse().expect("a member's id is one");
+    let id: NodeId = member.id.parse().expect("a member's id is valid");
     RaftId::from_be_bytes(id.as_bytes()[..8].try_into().expect("20 bytes hold 8"))
 }
 
@@ -338,8 +338,8 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
         // More than the snapshot interval, or a member that lags a little gets snapshots for ever.
         replication_lag_threshold: config.snapshot_every * 2,
         enable_pre_vote: Some(true),
-        // A folder may have been restored from a copy. Its sentinel then lacks entries that it has acknowledged, and as a
-        // leader that resumed its term it would give other entries the same ids.
+        // A data directory may have been restored from a backup. Its sentinel then lacks entries
+        // that it acknowledged, and if it resumed its term as leader it would reuse their ids.
         allow_log_reversion: Some(true),
         enable_leader_restore: Some(false),
         ..Config::default()
@@ -357,7 +357,7 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                 if let Err(fatal) = &metrics.running_state
                     && !matches!(fatal, Fatal::Stopped)
                 {
-                    failure.report(format!("the Raft group's member has failed: {fatal}"));
+                    failure.report(format!("fatal Raft error: {fatal}"));
                 }
                 let membership = metrics.membership_config.membership();
                 Status {
@@ -376,11 +376,11 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                 changed
             });
             if metrics.changed().await.is_err() {
-                // A panic leaves no last metrics behind.
+                // A panic publishes no final metrics.
                 if let Err(fatal) = raft.is_initialized().await
                     && !matches!(fatal, Fatal::Stopped)
                 {
-                    failure.report(format!("the Raft group's member has failed: {fatal}"));
+                    failure.report(format!("fatal Raft error: {fatal}"));
                 }
                 return;
             }

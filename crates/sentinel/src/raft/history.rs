@@ -1,38 +1,39 @@
-//! The cluster's history: what sentinels noticed, numbered and ordered by the log.
+//! The cluster history: events observed by sentinels, numbered and ordered by the Raft log.
 //!
 //! ```text
 //! entry     Entry::SetCommon { version: u64::MAX, payload: JSON array of events }
 //! snapshot  JSON array of events, behind the topology
 //! ```
 //!
-//! The log has no kind of entry of its own for it: sentinels of versions before would stop at one, and with them the
-//! group, in the middle of an upgrade. They read this one as a change of what is already outdated, and refuse it.
+//! There is no dedicated entry type, because older sentinels would halt on it and stall the group
+//! during an upgrade. They read this entry as an update to a stale version, and reject it.
 //!
-//! **Invariant:** the order of events is that of the log, whatever the clocks say.
+//! **Invariant:** events are in log order, regardless of their timestamps.
 
 use std::collections::VecDeque;
 use std::io;
 
 use slotward_failover::{ClusterEvent, Entry};
 
-/// Older events go when there are more.
+/// Maximum number of events retained. The oldest are dropped first.
 const EVENTS_MAX: usize = 5000;
-/// So many events fit into one entry.
+/// Maximum number of events per log entry.
 pub(crate) const BATCH_MAX: usize = 500;
-/// Numbers that each entry of the log has for its events.
+/// Number of event ids reserved for each log entry.
 const NUMBERS: u64 = 1000;
 const _: () = assert!((BATCH_MAX as u64) < NUMBERS);
-/// How far apart the clocks of two sentinels may be that tell the same event.
+/// Maximum clock skew between two sentinels that report the same event.
 const CLOCKS_MS: u64 = 10_000;
-/// How far back the same event is looked for.
+/// Number of recent events searched for a duplicate.
 const LOOK_BACK: usize = 1000;
 
-/// The entry that has the log keep these events.
+/// Builds the log entry for these events.
 pub(crate) fn entry(events: &[ClusterEvent]) -> Entry {
     Entry::history(serde_json::to_vec(events).expect("an event is plain data"))
 }
 
-/// The events that an entry holds, if it is one of these. What cannot be read is left out: nothing depends on it.
+/// Returns the events of a history entry, or `None` for other entries. An undecodable payload is
+/// skipped, since nothing depends on it.
 pub(super) fn events_in(entry: &Entry) -> Option<Vec<ClusterEvent>> {
     match entry {
         Entry::SetCommon { version: Entry::HISTORY_VERSION, payload, .. } => {
@@ -42,12 +43,12 @@ pub(super) fn events_in(entry: &Entry) -> Option<Vec<ClusterEvent>> {
     }
 }
 
-/// What happened, oldest first.
+/// The events, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClusterHistory(VecDeque<ClusterEvent>);
 
 impl ClusterHistory {
-    /// Takes in the events of an entry.
+    /// Appends the events of a log entry.
     pub(crate) fn add(&mut self, index: u64, events: Vec<ClusterEvent>) {
         let numbered = (index * NUMBERS + 1..).zip(events.into_iter().take(BATCH_MAX));
         self.0.extend(numbered.map(|(id, event)| ClusterEvent { id, ..event }));
@@ -55,16 +56,17 @@ impl ClusterHistory {
         self.0.drain(..surplus);
     }
 
-    /// Whether the log has this event already, from whoever noticed it.
+    /// Whether any sentinel has already recorded this event.
     pub(crate) fn has(&self, event: &ClusterEvent) -> bool {
         let lately = self.0.iter().rev().take(LOOK_BACK);
         let mut near = lately.filter(|known| known.at_ms.abs_diff(event.at_ms) <= CLOCKS_MS);
         near.any(|known| known.is_same(event))
     }
 
-    /// The last `count` of the events since that moment, then those that the log does not have yet, as a JSON array.
+    /// Returns the last `count` events since `since_ms` as a JSON array, with the uncommitted ones
+    /// at the end.
     ///
-    /// A clock may have jumped. Whatever follows an event of that time came after it, so it belongs to the answer.
+    /// Clocks may jump, so all events after the first match are included, regardless of timestamp.
     pub(crate) fn json(&self, fresh: &[ClusterEvent], since_ms: u64, count: usize) -> String {
         let all: Vec<&ClusterEvent> =
             self.0.iter().chain(fresh).skip_while(|event| event.at_ms < since_ms).collect();
@@ -72,12 +74,12 @@ impl ClusterHistory {
         serde_json::to_string(shown).expect("an event is plain data")
     }
 
-    /// As it stands in a snapshot.
+    /// Encodes the history for a snapshot.
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         serde_json::to_vec(&self.0).map_err(io::Error::other)
     }
 
-    /// Reads it back; a snapshot of an earlier version has none.
+    /// Decodes the history. Snapshots from older versions have none.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<ClusterHistory>> {
         if bytes.is_empty() {
             return Ok(None);

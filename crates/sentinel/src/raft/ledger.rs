@@ -1,5 +1,4 @@
-//! The file in which a sentinel keeps what it has bound itself to while a group is formed, and which
-//! group it belongs to.
+//! The file that stores a sentinel's Paxos acceptor state and its group.
 //!
 //! ```text
 //! formation  sealed "SWFO": postcard(Ledger)
@@ -14,7 +13,7 @@ use crate::disk;
 const FILE: &str = "formation";
 const MAGIC: [u8; 4] = *b"SWFO";
 
-/// What is on disk in `dir`; an empty ledger if nothing is.
+/// Reads the ledger in `dir`. Returns an empty one if there is no file.
 pub(super) fn read(dir: &Path) -> io::Result<Ledger> {
     let at = |error: io::Error| {
         let path = dir.join(FILE);
@@ -25,7 +24,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Ledger> {
     postcard::from_bytes(body).map_err(io::Error::other).map_err(at)
 }
 
-/// Replaces it; on disk when this returns.
+/// Durably replaces the ledger.
 pub(super) fn write(dir: &Path, ledger: &Ledger) -> io::Result<()> {
     let body = postcard::to_stdvec(ledger).map_err(io::Error::other)?;
     disk::replace(dir, FILE, &disk::seal(MAGIC, &body))

@@ -1,8 +1,8 @@
 //! The Raft log: all entries in memory, every change to them in the [`Wal`].
 //!
-//! One thread writes and syncs; what arrives while it syncs goes to disk together (group commit).
-//! Entries and votes are acknowledged when they are durable; a commit mark is written without
-//! waiting for the disk, since it is only a hint.
+//! One thread writes and fsyncs; records that arrive during an fsync are batched (group commit).
+//! Entries and votes are acknowledged once durable. The commit index is only a hint, so it is not
+//! fsynced.
 //!
 //! **Invariant:** the order of changes in memory is the order of records in the file: both are
 //! decided under one lock.
@@ -27,10 +27,10 @@ use tokio::sync::oneshot;
 use super::wal::{Kind, Record, Wal, WalError};
 use super::{Member, RaftId, TypeConfig};
 
-/// Most bytes of entries that are sent in one message, unless one entry has more.
+/// Maximum size of the entries in one message, unless a single entry is larger.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The log. Clones read and write the same one.
+/// The Raft log store. Shared by clones.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -46,13 +46,13 @@ struct Inner {
     vote: Option<VoteOf<TypeConfig>>,
     purged: Option<LogIdOf<TypeConfig>>,
     committed: Option<LogIdOf<TypeConfig>>,
-    /// To the writing thread; gone once the log is closed.
+    /// The writer thread's queue. `None` once the log is closed.
     jobs: Option<Sender<Job>>,
 }
 
 struct Kept {
     entry: EntryOf<TypeConfig>,
-    /// Its size when it travels, or nearly.
+    /// The approximate size on the wire.
     bytes: usize,
 }
 
@@ -64,7 +64,7 @@ struct Job {
 enum Done {
     Flushed(IOFlushed<TypeConfig>),
     Durable(oneshot::Sender<io::Result<()>>),
-    /// Nobody waits, and the disk need not be waited for.
+    /// No waiter, and no fsync needed.
     Unneeded,
 }
 
@@ -94,12 +94,12 @@ impl LogStore {
         Ok(LogStore { shared: Arc::new(shared) })
     }
 
-    /// The last entry that is no more, because a snapshot holds it.
+    /// The id of the last purged entry, which a snapshot covers.
     pub(crate) fn purged(&self) -> Option<LogIdOf<TypeConfig>> {
         self.lock().purged
     }
 
-    /// The last entry that it holds, 0 if there is none.
+    /// The last log index, or 0 if the log is empty.
     pub(crate) fn end(&self) -> u64 {
         let inner = self.lock();
         let last = inner.entries.last_key_value().map(|(index, _)| *index);
@@ -111,12 +111,12 @@ impl LogStore {
         self.lock().committed
     }
 
-    /// The size of the entries that it holds.
+    /// The total size of the retained entries.
     pub(super) fn bytes(&self) -> usize {
         self.lock().entries.values().map(|kept| kept.bytes).sum()
     }
 
-    /// A member as the last change of membership in the log lists it.
+    /// Looks up a member in the log's last membership entry.
     pub(super) fn member(&self, id: RaftId) -> Option<Member> {
         let inner = self.lock();
         let last = inner.entries.values().rev().find_map(|kept| match &kept.entry.payload {
@@ -126,7 +126,7 @@ impl LogStore {
         last?.get_node(&id).cloned()
     }
 
-    /// Writes what is queued and ends the writing thread.
+    /// Flushes the queue and stops the writer thread.
     pub(crate) fn close(&self) {
         self.lock().jobs = None;
         let thread = self.shared.writer.lock().expect("no holder panics").take();
@@ -139,7 +139,7 @@ impl LogStore {
         self.shared.inner.lock().expect("no holder of the log's lock panics")
     }
 
-    /// Queues `records` and returns once they are on disk.
+    /// Applies `change`, queues `record` and returns once it is durable.
     async fn durably(
         &self,
         change: impl FnOnce(&mut Inner),
@@ -166,12 +166,12 @@ impl Inner {
             Kind::Truncate => self.truncate_from(record.index),
             Kind::Purge => self.purge(decode(&record.payload)?),
             Kind::Committed => self.committed = decode(&record.payload)?,
-            Kind::Sealed => unreachable!("the log's files keep it to themselves"),
+            Kind::Sealed => unreachable!("the WAL does not return seal records"),
         }
         Ok(())
     }
 
-    /// The entries follow each other, from the one after the last purged.
+    /// Checks that the entries are contiguous, starting after the last purged one.
     fn check_that_nothing_is_missing(&self, dir: &Path) -> Result<(), WalError> {
         let beginning = self.purged.map_or(0, |purged| purged.index() + 1);
         let mut found = (beginning..).zip(self.entries.keys());
@@ -292,7 +292,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// The writing thread: takes all that waits, writes it, syncs once if somebody waits for that.
+/// The writer thread: drains the queue, writes the batch, and fsyncs once if any job needs it.
 fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
     while let Ok(first) = queue.recv() {
         let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
@@ -304,14 +304,14 @@ fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
         for job in jobs {
             match job.done {
                 Done::Flushed(callback) => callback.io_completed(outcome()),
-                // A receiver that is gone has stopped waiting, which is its own affair.
+                // The receiver may have stopped waiting.
                 Done::Durable(done) => drop(done.send(outcome())),
                 Done::Unneeded => {}
             }
         }
     }
     if let Err(error) = wal.finish() {
-        tracing::warn!("the Raft log was not ended in order: {error}");
+        tracing::warn!("the Raft log was not closed cleanly: {error}");
     }
 }
 

@@ -1,12 +1,13 @@
 //! The replicated state: the topology, changed by `failover::apply` and by nothing else.
 //!
-//! In memory; a snapshot of it goes to disk now and then, and the log holds the rest.
+//! The state is in memory. It is recovered from a periodic snapshot and the log after it.
 //!
 //! ```text
 //! snapshot  sealed "SWSN": head_length:u32  head  topology
 //! ```
 //!
-//! **Invariant:** a snapshot is replaced by one that holds more of the log or not at all: what it holds may be purged.
+//! **Invariant:** a snapshot is only replaced by a newer one, since the entries that it covers may
+//! be purged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,10 +27,10 @@ use crate::disk;
 const FILE: &str = "snapshot";
 const MAGIC: [u8; 4] = *b"SWSN";
 
-/// Notified of every topology that the log makes, in order.
+/// Called with every applied topology, in order.
 pub(crate) type OnApplied = Arc<dyn Fn(Arc<Topology>) + Send + Sync>;
 
-/// The topology as the log made it so far. Clones share it.
+/// The Raft state machine. Shared by clones.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     state: Arc<Mutex<State>>,
@@ -67,17 +68,17 @@ impl StateMachine {
         Ok(StateMachine { state, writing: Arc::default(), dir: dir.to_owned(), on_applied })
     }
 
-    /// The topology as it is now.
+    /// The current topology.
     pub(crate) fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.lock().topology)
     }
 
-    /// What happened to the cluster, as far as the log has it.
+    /// The committed cluster history.
     pub(crate) fn history(&self) -> Arc<ClusterHistory> {
         Arc::clone(&self.lock().history)
     }
 
-    /// The last entry that the snapshot it started from holds.
+    /// The id of the last applied entry.
     pub(crate) fn applied(&self) -> Option<LogIdOf<TypeConfig>> {
         self.lock().last_applied
     }
@@ -110,7 +111,7 @@ impl StateMachine {
                 slotward_failover::apply(topology, id.index(), &proposal.0)?;
                 let topology = Arc::clone(&state.topology);
                 drop(state);
-                // An entry that asked for what already is made no version of its own.
+                // A no-op entry does not create a new version.
                 let version = topology.version;
                 (self.on_applied)(topology);
                 return Ok(version);
@@ -119,7 +120,7 @@ impl StateMachine {
         Ok(state.topology.version)
     }
 
-    /// What is applied at this moment, as a snapshot.
+    /// Captures the applied state as a snapshot.
     pub(super) fn capture(&self) -> io::Result<Stored> {
         let (meta, topology, history) = {
             let state = self.lock();
@@ -131,7 +132,8 @@ impl StateMachine {
         Ok(Stored { meta, topology })
     }
 
-    /// Puts a snapshot on disk and keeps it at hand, unless there is one that holds as much. Gives the one that is kept.
+    /// Persists and caches a snapshot, unless the current one is at least as new. Returns the one
+    /// that is retained.
     pub(super) async fn store(&self, stored: Stored) -> io::Result<Stored> {
         let _alone = self.writing.lock().await;
         let kept = self.lock().snapshot.clone();
@@ -151,7 +153,7 @@ impl State {
     fn restore(&mut self, stored: Stored) -> io::Result<()> {
         let (topology, history) = stored::decode(&stored.topology)?;
         self.topology = Arc::new(topology);
-        // A leader of an earlier version knows none, and what is known here is better than nothing.
+        // A leader of an older version sends no history. Keep the local one.
         if let Some(history) = history {
             self.history = Arc::new(history);
         }

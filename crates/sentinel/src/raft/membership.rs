@@ -1,5 +1,5 @@
-//! How this sentinel comes to belong to a group: it looks for one, forms one, joins one, and keeps
-//! its address in it true.
+//! Group membership: discovering, forming and joining a group, and keeping this sentinel's address
+//! in it current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,32 +21,32 @@ use crate::say::Limited;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_EVERY: Duration = Duration::from_millis(200);
-/// Between two looks at whether all is still well, once it is.
+/// Interval between membership checks in the steady state.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const FORM_TIMEOUT: Duration = Duration::from_secs(1);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nobody new has turned up for so long: those who are there form the group. Whoever comes later
-/// joins it.
+/// The group is formed once no new peer has appeared for this long. Later peers join it.
 const SETTLED_AFTER: Duration = Duration::from_millis(700);
-/// The same for one that would be alone.
+/// Delay before forming a single-member group.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// What is added for each sentinel with a lower number: those go first.
+/// Extra delay per sentinel with a lower id, so that those propose first.
 const TURN: Duration = Duration::from_millis(1500);
-/// One that has not been heard of for so long is not counted, nor asked.
+/// Time after which an unseen peer is no longer counted or contacted.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
-/// A member that asks for its place for so long, with pauses no longer than the second time, does not hear the log.
+/// Replication to a member is considered stalled if it repeats join requests for this long, with
+/// gaps below `JOIN_GAP_MAX`.
 const DEAF_AFTER: Duration = Duration::from_secs(3);
 const ASKS_NO_MORE: Duration = Duration::from_secs(1);
 const ACQUAINTANCES_MAX: usize = 64;
-/// As many as can still be told apart from a crowd: each one more costs every write a copy.
+/// Maximum number of voters. Each one adds a copy to every write.
 const VOTERS_MAX: usize = 7;
 
-/// Who else there is, as far as this sentinel has heard.
+/// The peers discovered so far.
 #[derive(Debug, Default)]
 pub(super) struct Acquaintances {
     /// By gRPC address.
     heard: BTreeMap<String, Heard>,
-    /// When a meeting point has last said whom it knows.
+    /// Time of the last reply from a rendezvous server.
     pub(super) met_at: Option<Instant>,
 }
 
@@ -54,8 +54,8 @@ pub(super) struct Acquaintances {
 struct Heard {
     at: Instant,
     member: Member,
-    /// Whether it has spoken itself, here or at a meeting point. Hearsay is looked into, and neither
-    /// counted nor passed on: else one that is gone would be talked about for ever.
+    /// Whether the peer announced itself, to us or at a rendezvous. Peers known only from gossip
+    /// are probed but neither counted nor gossiped, or a dead peer would circulate forever.
     itself: bool,
 }
 
@@ -68,7 +68,7 @@ impl Acquaintances {
         self.heard.insert(heard.member.grpc.clone(), heard);
         while self.heard.len() > ACQUAINTANCES_MAX {
             let oldest = self.heard.iter().min_by_key(|(_, heard)| heard.at);
-            let oldest = oldest.map(|(address, _)| address.clone()).expect("there are too many");
+            let oldest = oldest.map(|(address, _)| address.clone()).expect("the map is not empty");
             self.heard.remove(&oldest);
         }
     }
@@ -78,12 +78,12 @@ impl Acquaintances {
     }
 }
 
-/// What the task remembers from round to round.
+/// State carried between iterations of the membership task.
 struct Round {
-    /// Who was there last time and belonged to no group.
+    /// The sentinels without a group that were present in the last round.
     there: BTreeSet<RaftId>,
     since: Instant,
-    /// Not to try before this.
+    /// Earliest time of the next attempt.
     not_before: Instant,
     waits: Limited,
     quarrel: Limited,
@@ -106,7 +106,7 @@ impl Group {
         self.inner.name.get().copied()
     }
 
-    /// Another sentinel says that it is there.
+    /// Records a peer that announced itself.
     pub(crate) fn meet(&self, member: Member) {
         self.learn_of(member, true);
     }
@@ -122,12 +122,12 @@ impl Group {
         self.inner.acquaintances.lock().expect("no holder of this lock panics")
     }
 
-    /// A meeting point has answered: whoever else came there is known now.
+    /// Records a reply from a rendezvous server, which lists all peers that have used it.
     pub(crate) fn has_met(&self) {
         self.acquainted().met_at = Some(Instant::now());
     }
 
-    /// Who has spoken lately.
+    /// Returns the peers that announced themselves recently.
     pub(super) fn acquaintances(&self) -> Vec<Member> {
         let mut known = self.acquainted();
         known.forget();
@@ -135,20 +135,20 @@ impl Group {
         spoke.map(|heard| heard.member.clone()).collect()
     }
 
-    /// Whether it has its place in a group, under the address at which it is reached.
+    /// Whether this sentinel is a full member under its current address.
     pub(crate) fn is_settled(&self) -> bool {
         self.has_place(self.raft_id(), self.me())
     }
 
-    /// Whether the sentinel is a member at this address, and votes if all members do.
+    /// Whether the sentinel is a member at this address and, unless embedded, a voter.
     fn has_place(&self, id: RaftId, member: &Member) -> bool {
         let status = self.status();
         let votes = status.voters.contains(&id) || self.inner.hosted.is_some();
         votes && status.members.get(&id) == Some(member)
     }
 
-    /// Changes what this sentinel has bound itself to; on disk before this returns. A disk that
-    /// fails ends the process: what it holds is not known.
+    /// Updates the Paxos state and persists it before returning. A write error is fatal, since the
+    /// state on disk is then unknown.
     pub(super) async fn decide<T>(
         &self,
         change: impl FnOnce(&mut Formation) -> T,
@@ -160,7 +160,9 @@ impl Group {
             let (dir, ledger) = (self.inner.dir.clone(), next.ledger().clone());
             let written = tokio::task::spawn_blocking(move || ledger::write(&dir, &ledger)).await;
             if let Err(error) = written.map_err(io::Error::other).flatten() {
-                self.inner.failure.report(format!("cannot write what was promised: {error}"));
+                self.inner
+                    .failure
+                    .report(format!("cannot persist the group formation state: {error}"));
                 return Err(error);
             }
         }
@@ -172,7 +174,7 @@ impl Group {
         Ok(outcome)
     }
 
-    /// A member of this group speaks to us: we belong to it, or (false) to another.
+    /// Joins `group` on contact from one of its members. Returns `false` if we belong to another.
     pub(super) async fn belong(&self, group: GroupId) -> io::Result<bool> {
         if let Some(mine) = self.name() {
             return Ok(mine == group);
@@ -180,8 +182,8 @@ impl Group {
         self.decide(|formation| formation.belong(group, None)).await
     }
 
-    /// Takes a sentinel in: for the first time, in the place of the one at the same address that
-    /// lost its disk, or at its new address.
+    /// Admits a sentinel: a new one, a replacement for one at the same address that lost its disk,
+    /// or a member with a new address.
     pub(crate) async fn admit(&self, member: Member) -> Result<(), ProposeError> {
         let status = self.status();
         if !status.leading {
@@ -190,7 +192,7 @@ impl Group {
         let id = raft_id(&member);
         if self.has_place(id, &member) {
             if self.is_deaf(id) {
-                tracing::warn!(sentinel = %member.resp, "hears nothing of the log: another is to lead");
+                tracing::warn!(sentinel = %member.resp, "Raft replication to this member is stalled; transferring leadership");
                 self.hand_over(|heir| heir != id).await;
             }
             return Ok(());
@@ -212,7 +214,7 @@ impl Group {
             })
             .map(|(old, _)| *old)
             .collect();
-        // In a group that lives in data nodes it is chosen later who votes.
+        // Embedded sentinels join as learners. Voters are selected later.
         let votes = self.inner.hosted.is_none() || !predecessors.is_disjoint(&status.voters);
         let stay = status.voters.difference(&predecessors).copied();
         let voters: BTreeSet<RaftId> = stay.chain(votes.then_some(id)).collect();
@@ -221,16 +223,16 @@ impl Group {
             return Err(ProposeError::Unknown(why));
         }
         if status.members.contains_key(&id) {
-            tracing::info!(sentinel = %member.resp, "this is where a sentinel of the group is now");
+            tracing::info!(sentinel = %member.resp, "updating a member's address");
             self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))).await?;
         } else {
-            tracing::info!(sentinel = %member.resp, "takes a sentinel into the group");
+            tracing::info!(sentinel = %member.resp, "adding a sentinel to the group");
             self.raft().add_learner(id, member, true).await.map_err(propose_error)?;
         }
         if voters != status.voters {
             self.change(ChangeMembers::ReplaceAllVoters(voters)).await?;
         }
-        // Those that never came to vote are still listed.
+        // Predecessors that were only learners are still listed.
         let listed: BTreeSet<RaftId> =
             self.status().members.into_keys().filter(|old| predecessors.contains(old)).collect();
         if !listed.is_empty() {
@@ -239,8 +241,9 @@ impl Group {
         Ok(())
     }
 
-    /// Whether a member has gone on asking for the place that it has. Whoever hears of the log knows that it has it;
-    /// openraft's stream to one that has moved can stand still for good, and only another leader begins a new one.
+    /// Whether an existing member keeps sending join requests, which means that it is not receiving
+    /// the log. openraft's stream to a member that has moved can stall permanently, and only a new
+    /// leader opens another.
     fn is_deaf(&self, id: RaftId) -> bool {
         let mut asking = self.inner.asking.lock().expect("no holder of this lock panics");
         asking.retain(|_, (_, last)| last.elapsed() < ASKS_NO_MORE);
@@ -254,13 +257,13 @@ impl Group {
         is_deaf
     }
 
-    /// Takes sentinels out of the group that are gone for good, if this one leads.
+    /// Removes permanently failed sentinels from the group. Works only on the leader.
     pub(crate) async fn expel(&self, gone: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let voters: BTreeSet<RaftId> = self.status().voters.difference(&gone).copied().collect();
         if gone.is_empty() || voters.is_empty() {
             return Ok(());
         }
-        tracing::info!(count = gone.len(), "takes silent sentinels out of the group");
+        tracing::info!(count = gone.len(), "removing unreachable sentinels from the group");
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await?;
         let listed: BTreeSet<RaftId> =
             self.status().members.into_keys().filter(|id| gone.contains(id)).collect();
@@ -271,7 +274,7 @@ impl Group {
         }
     }
 
-    /// Has these members vote, and the others listen.
+    /// Makes these members the voters, and the others learners.
     pub(crate) async fn choose_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
@@ -281,8 +284,7 @@ impl Group {
         self.raft().change_membership(change, false).await.map(drop).map_err(propose_error)
     }
 
-    /// Looks for a group, or forms one, until this sentinel belongs to one; and sees to it that the
-    /// group knows where it is, for ever.
+    /// Joins or forms a group, then keeps this sentinel's address in it current. Runs forever.
     pub(super) async fn take_part(self) {
         let now = Instant::now();
         let mut round = Round {
@@ -296,7 +298,7 @@ impl Group {
             self.start_if_planned().await;
             let status = self.status();
             if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
-                // Whoever is greeted hears where this one is, and asks for its place.
+                // A peer that receives our hello learns our address and requests to join.
                 if !self.introduced().is_empty() {
                     self.greet_everybody().await;
                 }
@@ -309,8 +311,8 @@ impl Group {
         }
     }
 
-    /// One of the first members starts Raft with all of them. That each does so with the same plan
-    /// is as if one had.
+    /// Initializes Raft if this sentinel is an initial member. It is safe for all of them to do so,
+    /// since they use the same plan.
     async fn start_if_planned(&self) {
         let formation = self.inner.formation.lock().await;
         let Some(plan) = formation.plan().cloned() else { return };
@@ -318,11 +320,11 @@ impl Group {
         if matches!(self.raft().is_initialized().await, Ok(false)) {
             match self.raft().initialize(plan.members).await {
                 Ok(()) => {
-                    tracing::info!(group = %plan.group, "belongs to the group from its start")
+                    tracing::info!(group = %plan.group, "initialized Raft as an initial member")
                 }
-                // A message from another first member came in between.
+                // A message from another initial member arrived first.
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-                Err(error) => tracing::error!("cannot start with the group: {error}"),
+                Err(error) => tracing::error!("cannot initialize Raft: {error}"),
             }
         }
     }
@@ -335,8 +337,8 @@ impl Group {
                 round.quarrel.warn(|| {
                     format!(
                         "other sentinels belong to another group than this one ({mine}): \
-                             one of the two was formed without the other's knowledge; stop the \
-                             sentinels of one and empty their folders"
+                             the two were formed independently; stop the \
+                             sentinels of one and empty their directories"
                     )
                 });
             }
@@ -353,12 +355,12 @@ impl Group {
             0 => self.form_when_it_is_time(round, replies).await,
             1 => self.ask_to_join(*groups.first().expect("there is one"), replies).await,
             _ => round.quarrel.warn(|| {
-                "the other sentinels belong to several groups; joins none of them".to_owned()
+                "the other sentinels belong to several groups; not joining any".to_owned()
             }),
         }
     }
 
-    /// Another member may be reached at this gRPC address: an operator says so.
+    /// Adds an operator-supplied gRPC address of a possible member.
     pub(crate) fn introduce(&self, grpc: &str) {
         let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
         if introduced.len() < ACQUAINTANCES_MAX {
@@ -366,15 +368,15 @@ impl Group {
         }
     }
 
-    /// Where operators have said that members are, while nobody has answered there.
+    /// Returns the operator-supplied addresses that have not replied yet.
     fn introduced(&self) -> Vec<String> {
         let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
         introduced.retain(|_, since| since.elapsed() < FORGOTTEN_AFTER);
         introduced.keys().cloned().collect()
     }
 
-    /// Where the sentinels of a cluster's nodes are by the names that the nodes announce: these stay when all addresses
-    /// have changed.
+    /// Returns the embedded sentinels' addresses by their nodes' announced hostnames, which survive
+    /// a change of all IP addresses.
     fn by_name(&self) -> Vec<String> {
         if self.inner.hosted.is_none() {
             return Vec::new();
@@ -384,7 +386,7 @@ impl Group {
         named.map(|node| format!("{}:{}", node.for_clients.hostname, node.cport)).collect()
     }
 
-    /// Everybody who has been heard of, by the address at which they answer now.
+    /// Sends a hello to every known address. Returns the replies by address.
     pub(super) async fn greet_everybody(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
         addresses.extend(self.introduced());
@@ -427,7 +429,8 @@ impl Group {
         replies
     }
 
-    /// A group exists and this sentinel does not vote in it yet, or not under its present address.
+    /// Sends a join request to the leader, because this sentinel is not yet a full member under its
+    /// current address.
     async fn ask_to_join(&self, group: GroupId, replies: &Replies) {
         let mine = self.introduction();
         let is_current = |reply: &HelloReply| {
@@ -444,24 +447,26 @@ impl Group {
         match timeout(JOIN_TIMEOUT, client.join(mine)).await {
             Ok(Ok(_)) => tracing::info!(%leader, %group, "joined the group"),
             Ok(Err(status)) if never_arrived(&status) => {}
-            Ok(Err(status)) => tracing::info!(%leader, "not taken in yet: {}", status.message()),
-            Err(_) => tracing::info!(%leader, "not taken in yet: no answer in time"),
+            Ok(Err(status)) => {
+                tracing::info!(%leader, "cannot join the group yet: {}", status.message())
+            }
+            Err(_) => tracing::info!(%leader, "cannot join the group yet: timed out"),
         }
     }
 
-    /// How many sentinels form a group: the quorum of the settings, and in any case more than half
-    /// of those that are known to be there.
+    /// Returns the formation quorum: the configured quorum, and at least a majority of the known
+    /// sentinels.
     fn needed(&self, there: usize) -> usize {
         let known = self.acquaintances().iter().map(raft_id).collect::<BTreeSet<_>>().len() + 1;
         let all = known.max(self.inner.peers.len()).max(there);
         self.inner.quorum.max(all / 2 + 1)
     }
 
-    /// Nobody who answers belongs to a group: forms one, when enough are there, nobody new turns
-    /// up, and those with lower numbers have had their turn.
+    /// Called when no reachable peer has a group. Forms one once a quorum is present, the peer set
+    /// is stable, and peers with lower ids have had their turn.
     async fn form_when_it_is_time(&self, round: &mut Round, replies: &Replies) {
         if self.inner.hosted == Some(Hosted::Joins) {
-            round.waits.info(|| "waits for a sentinel of its group to answer".to_owned());
+            round.waits.info(|| "waiting for a member of the group to reply".to_owned());
             return;
         }
         let mut members: BTreeMap<RaftId, Member> =
@@ -476,7 +481,10 @@ impl Group {
         if members.len() < needed {
             round.waits.info(|| {
                 let count = members.len() - 1;
-                format!("waits for others to form the group: {count} answer, {} needed", needed - 1)
+                format!(
+                    "waiting for peers to form the group: {count} reachable, {} needed",
+                    needed - 1
+                )
             });
             return;
         }
@@ -493,10 +501,12 @@ impl Group {
         if now < round.not_before || now.duration_since(round.since) < patience + TURN * before_us {
             return;
         }
-        // One that would be alone has at least looked whether somebody else is at the meeting point.
+        // Before forming a group alone, check the rendezvous server for peers.
         let met = self.acquainted().met_at;
         if alone && self.inner.meets && met.is_none_or(|met| met < round.since) {
-            round.waits.info(|| "waits for the watched server to say who else is there".to_owned());
+            round
+                .waits
+                .info(|| "waiting for the monitored server to list the other sentinels".to_owned());
             return;
         }
         round.not_before = now + TURN / 2 + TURN * members.len() as u32;

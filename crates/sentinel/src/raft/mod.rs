@@ -1,7 +1,8 @@
-//! The Raft group of the sentinels: everything that is openraft stays in this folder.
+//! The sentinels' Raft group. All use of openraft is confined to this module.
 //!
-//! A log entry is a change of the topology, its result an [`RaftOutcome`]. The Raft id of a sentinel comes from its disk, not from its address: one that lost
-//! its disk comes back as somebody else, since it may have forgotten whom it voted for.
+//! A log entry is a topology change, and its result is a [`RaftOutcome`]. A sentinel's Raft id
+//! comes from its disk, not its address: after disk loss it returns with a new id, since it may
+//! have forgotten its vote.
 
 mod distance;
 mod features;
@@ -38,28 +39,28 @@ pub(crate) use history::{BATCH_MAX, ClusterHistory, entry as history_entry};
 pub(crate) use network::{never_arrived, open_channel};
 pub use wal::WalError;
 
-/// A sentinel's number in the Raft group: the first eight bytes of its id.
+/// A sentinel's Raft id: the first eight bytes of its id.
 pub(crate) type RaftId = u64;
 
-/// How the other members find a sentinel.
+/// A member's id and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// Its id, 40 hexadecimal digits.
     pub(crate) id: String,
-    /// Where it speaks RESP, `host:port`.
+    /// The RESP address, `host:port`.
     pub(crate) resp: String,
-    /// Where it speaks gRPC, `host:port`.
+    /// The gRPC address, `host:port`.
     pub(crate) grpc: String,
 }
 
 impl Member {
-    /// Where it is reached, in the form that nodes read: `host:port@grpcport`.
+    /// The address in the format that nodes parse: `host:port@grpcport`.
     pub(crate) fn both_ports(&self) -> String {
         let port = host_port::port(&self.grpc).unwrap_or("0");
         format!("{}@{port}", self.resp)
     }
 
-    /// Whether its addresses are ones.
+    /// Whether both addresses are well-formed.
     pub(crate) fn has_addresses(&self) -> bool {
         is_address(&self.resp) && is_address(&self.grpc)
     }
@@ -67,7 +68,7 @@ impl Member {
 
 impl From<&Member> for wire::Sentinel {
     fn from(member: &Member) -> Self {
-        let id: NodeId = member.id.parse().expect("a member's id is one");
+        let id: NodeId = member.id.parse().expect("a member's id is valid");
         wire::Sentinel {
             id: id.as_bytes().to_vec().into(),
             resp_address: member.resp.clone(),
@@ -106,7 +107,7 @@ fn is_address(text: &str) -> bool {
     })
 }
 
-/// What the log is asked to keep.
+/// The payload of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Entry);
 
@@ -116,8 +117,8 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What became of a proposal that was committed: the version of the topology that it made, or the
-/// reason why it no longer held when its turn came.
+/// The result of a committed proposal: the resulting topology version, or the reason it was
+/// rejected when applied.
 pub(crate) type RaftOutcome = Result<u64, Rejected>;
 
 openraft::declare_raft_types!(

@@ -1,8 +1,8 @@
-//! Calls from one member of the group to another: lazily connected channels, one per peer for what is small and one
-//! for what is large, so that heartbeats and votes do not wait behind it.
+//! Raft RPC transport. Each peer has two lazily connected channels, for small and for large
+//! messages, so that heartbeats and votes avoid head-of-line blocking.
 //!
-//! Only a peer that cannot be reached makes openraft back off; whatever else goes wrong it may try
-//! again at once. Time limits are kept here: by the size of what is sent, and by how far the peer is.
+//! Only an unreachable peer makes openraft back off; it may retry other errors immediately.
+//! Timeouts are enforced here, based on message size and RTT.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -32,11 +32,11 @@ use super::distance::{Distances, patience};
 use super::formation::GroupId;
 use super::{Member, RaftId, TypeConfig};
 
-/// Bytes of a snapshot in one message.
+/// Size of a snapshot chunk.
 const PIECE_BYTES: usize = 1 << 20;
-/// What is larger goes by the channel for large things.
+/// Maximum message size on the small channel.
 const SMALL_BYTES: usize = 16 << 10;
-/// How long a snapshot may be waited for, beyond its way there.
+/// Timeout for installing a snapshot, excluding transfer time.
 const INSTALL: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub(crate) struct Network {
     pub(super) distances: Distances,
 }
 
-/// What a channel is for.
+/// A channel's message size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Size {
     Small,
@@ -66,14 +66,14 @@ impl Size {
 }
 
 impl Network {
-    /// The network as the member `id` sees it, in the group that it belongs to once that is set.
+    /// Creates the transport for member `id`. `group` is set once it belongs to one.
     pub(crate) fn new(id: RaftId, group: Arc<OnceLock<GroupId>>, connector: Connector) -> Self {
         let (channels, met, distances) = Default::default();
         Network { id, group, connector, channels, met, distances }
     }
 
-    /// This sentinel has just answered at this gRPC address: that counts more than what the log
-    /// says, since addresses change with restarts and the log is to be reached first.
+    /// Records the gRPC address at which a member just replied. It overrides the address in the
+    /// log, since addresses change on restart and updating the log requires connectivity.
     pub(crate) fn met(&self, id: RaftId, grpc: &str) {
         self.met.lock().expect("no holder of this lock panics").insert(id, grpc.to_owned());
     }
@@ -83,7 +83,7 @@ impl Network {
         met.get(&id).unwrap_or(&node.grpc).clone()
     }
 
-    /// The channel to this address, the same for every caller.
+    /// Returns the shared channel to this address.
     pub(crate) fn channel(&self, grpc: &str) -> Result<Channel, tonic::transport::Error> {
         self.channel_for(grpc, Size::Small)
     }
@@ -100,7 +100,7 @@ impl Network {
     }
 }
 
-/// A channel that connects when it is first used, and again whenever it broke.
+/// Creates a channel that connects lazily and reconnects automatically.
 pub(crate) fn open_channel(
     grpc: &str,
     connector: &Connector,
@@ -112,7 +112,7 @@ pub(crate) fn open_channel(
     Ok(endpoint.connect_with_connector_lazy(connector.clone()))
 }
 
-/// Whether the call failed because nobody could be reached, so that it certainly did nothing.
+/// Whether the call failed to connect, and so certainly had no effect.
 pub(crate) fn never_arrived(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
@@ -132,7 +132,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Calls to one other member.
+/// The RPC client for one member.
 pub(crate) struct Peer {
     network: Network,
     target: RaftId,
@@ -157,7 +157,7 @@ impl Peer {
         Ok(RaftClient::new(channel))
     }
 
-    /// Makes a call whose message is sent whole.
+    /// Makes a unary call.
     async fn ask<R: DeserializeOwned>(
         &self,
         action: RPCTypes,
@@ -171,11 +171,11 @@ impl Peer {
     }
 
     fn group(&self) -> Result<String, Fault> {
-        let group = self.network.group.get().ok_or_else(|| fault("belongs to no group yet"))?;
+        let group = self.network.group.get().ok_or_else(|| fault("not a member of a group yet"))?;
         Ok(group.to_string())
     }
 
-    /// Waits for the reply to so many bytes, and for `extra` beyond what those may take.
+    /// Awaits a reply, with the timeout for a request of `bytes` plus `extra`.
     async fn reply<R: DeserializeOwned>(
         &self,
         action: RPCTypes,
@@ -276,12 +276,12 @@ fn fault(why: impl ToString) -> Fault {
     RPCError::Network(NetworkError::from_string(why))
 }
 
-/// A Raft message in the encoding that members share.
+/// Encodes a Raft message.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(value)
 }
 
-/// The message that another member encoded.
+/// Decodes a Raft message.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)
 }

@@ -1,13 +1,14 @@
-//! The time that openraft lives in.
+//! A scaled clock for openraft.
 //!
-//! Its times are fixed when it starts and suit members that are near each other. Where they are far apart, its clock
-//! goes more slowly: heartbeats, leases and elections keep their proportions, and nobody has to set anything. What it
-//! waits for from others also gets the time of the way there and back.
+//! openraft's timeouts are fixed at startup and suit low latency. With high RTTs its clock is
+//! slowed, so heartbeats, leases and elections scale proportionally without configuration. RPC
+//! timeouts are also extended by the RTT.
 //!
-//! Raft is safe whatever its members' clocks do, and nothing is read here on the strength of a leader's lease. The
-//! nodes' leases have a clock of their own (`control`).
+//! Raft's safety does not depend on clocks, and there are no lease-based reads here. The nodes'
+//! leases use a separate clock (`control`).
 //!
-//! openraft asks for the time without saying who asks, so there is one pace per process, as there is one sentinel.
+//! openraft's clock API takes no context, so the scale is global. There is one sentinel per
+//! process.
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -18,7 +19,7 @@ use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
 use tokio::time::Instant;
 
-/// The clock's first reading: there is time before it, for whoever looks back.
+/// The clock's initial value, large enough that subtraction does not underflow.
 const BEGINNING: Duration = Duration::from_secs(1 << 32);
 
 static CLOCK: LazyLock<RwLock<Clock>> = LazyLock::new(|| {
@@ -26,18 +27,18 @@ static CLOCK: LazyLock<RwLock<Clock>> = LazyLock::new(|| {
     RwLock::new(Clock { set_at: Instant::now(), moment: BEGINNING, pace })
 });
 
-/// How openraft's time goes.
+/// The scaling of openraft's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pace {
-    /// How long its second takes, in percent of one.
+    /// The real duration of one openraft second, in percent of a second.
     pub(super) percent: u32,
-    /// What is added whenever it waits for another member.
+    /// Added to every timeout that waits for another member.
     pub(super) way: Duration,
 }
 
 impl Pace {
-    /// For members that a majority of answers within `majority`, and all within `all`: an election has to come to its
-    /// end before the next begins, and those who stand for it must hear of each other.
+    /// Computes the scale from the RTT to a `majority` and to `all` voters. An election must finish
+    /// before the next starts, and candidates must be able to reach each other.
     pub(super) fn for_distances(majority: Duration, all: Duration, election: Duration) -> Pace {
         let needed = majority * 3 / 2 + election * 2 / 5;
         let percent = (needed.as_micros() * 100).div_ceil(election.as_micros().max(1));
@@ -45,7 +46,7 @@ impl Pace {
         Pace { percent, way: all * 3 / 2 }
     }
 
-    /// Has openraft's time go like this from now on. Gives how it went before.
+    /// Applies this scale and returns the previous one.
     pub(super) fn set(self) -> Pace {
         let mut clock = CLOCK.write().unwrap_or_else(PoisonError::into_inner);
         let before = clock.pace;
@@ -57,13 +58,13 @@ impl Pace {
         CLOCK.read().unwrap_or_else(PoisonError::into_inner).pace
     }
 
-    /// How long that takes.
+    /// Converts an openraft duration to real time.
     fn stretch(self, duration: Duration) -> Duration {
         duration.saturating_mul(self.percent) / 100
     }
 }
 
-/// Since when it has gone like this, and what it showed then.
+/// The current scale, with the real and scaled time at which it was set.
 #[derive(Debug, Clone, Copy)]
 struct Clock {
     set_at: Instant,
@@ -81,7 +82,7 @@ impl Clock {
     }
 }
 
-/// A reading of that clock.
+/// An instant on the scaled clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(Duration);
 
@@ -127,7 +128,7 @@ impl Sub for Moment {
     }
 }
 
-/// Tokio, with that clock.
+/// The Tokio runtime with the scaled clock.
 #[derive(Debug)]
 pub(crate) struct Paced(TokioRuntime);
 

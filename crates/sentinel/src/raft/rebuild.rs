@@ -22,7 +22,7 @@ use super::formation::GroupId;
 use super::group::{Group, raft_id};
 use super::{RaftId, TypeConfig, stored};
 
-/// The leader that the snapshot seems to come from. No sentinel has this number.
+/// The snapshot's nominal leader. No sentinel has this id.
 const NO_LEADER: RaftId = 0;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -67,7 +67,7 @@ impl Group {
         };
         tracing::warn!(
             generation = topology.generation(),
-            "rebuilds the group from the topology of the nodes"
+            "rebuilding the group from the topology of the nodes"
         );
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal)?;
         let mut status = self.watch();
@@ -81,15 +81,16 @@ impl Group {
         self.inner.newest_term.fetch_max(term, Ordering::Relaxed);
     }
 
-    /// Whether a member in this term belongs to an older generation than another that was heard.
+    /// Whether `term` belongs to an older generation than the newest one seen.
     pub(super) fn is_superseded(&self, term: u64) -> bool {
         let own = self.inner.status.borrow().term;
         term / GENERATION_STEP
             < self.inner.newest_term.load(Ordering::Relaxed).max(own) / GENERATION_STEP
     }
 
-    /// Refuses entries that contradict committed ones: a majority with restored folders has elected that leader. This
-    /// sentinel keeps the newer log, and the nodes that know it report the others as outdated.
+    /// Rejects entries that conflict with committed ones, which means that a majority restored from
+    /// backups elected the leader. This sentinel keeps the newer log, and nodes that have seen it
+    /// report the others as outdated.
     pub(super) fn check_not_rolled_back(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -99,7 +100,7 @@ impl Group {
             request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
         if committed.is_some_and(|own| ids.any(|id| id.index() <= own.index() && id > own)) {
             self.inner.rolled_back.lock().expect("no holder of this lock panics").warn(|| {
-"the leader lacks entries that the group has committed: most sentinels were restored from old folders. \
+"the leader lacks entries that the group has committed: most sentinels were restored from old directories. \
 Run `slotward cluster recover`".to_owned()
 });
             return Err(Status::failed_precondition("the leader's log lacks committed entries"));

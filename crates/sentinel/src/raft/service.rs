@@ -1,4 +1,4 @@
-//! The Raft service of this sentinel: what other members ask it.
+//! The Raft gRPC service: handles other members' requests.
 
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -16,25 +16,24 @@ use super::group::{Group, ProposeError};
 use super::network::{decode, encode};
 use super::{Member, RaftId, TypeConfig};
 
-/// Most bytes of a snapshot that is taken in.
+/// Maximum size of an incoming snapshot.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Group {
-    /// Refuses what is meant for another disk at this address.
+    /// Rejects a message addressed to a different Raft id.
     fn check_target(&self, to: RaftId) -> Result<(), Status> {
         if to == self.raft_id() {
             return Ok(());
         }
-        Err(Status::failed_precondition("another sentinel answers at this address now"))
+        Err(Status::failed_precondition("this address now belongs to another sentinel"))
     }
 
-    /// Refuses what another group says. A sentinel that belongs to none and is spoken to by the
-    /// member of a group belongs to that one from then on.
+    /// Rejects a message from another group. A sentinel without a group joins the sender's.
     async fn check_group(&self, group: &str) -> Result<(), Status> {
         let group =
-            GroupId::parse(group).ok_or_else(|| Status::invalid_argument("not a group's name"))?;
+            GroupId::parse(group).ok_or_else(|| Status::invalid_argument("invalid group name"))?;
         let belongs = self.belong(group).await.map_err(stopped)?;
         if belongs {
             return Ok(());
@@ -84,7 +83,10 @@ impl RaftService for Group {
         request: Request<Streaming<SnapshotPiece>>,
     ) -> Answer<RaftMessage> {
         let mut pieces = request.into_inner();
-        let first = pieces.message().await?.ok_or_else(|| Status::invalid_argument("no head"))?;
+        let first = pieces
+            .message()
+            .await?
+            .ok_or_else(|| Status::invalid_argument("missing snapshot header"))?;
         self.check_target(first.to)?;
         self.check_group(&first.group).await?;
         let (vote, meta) =
@@ -112,7 +114,7 @@ impl RaftService for Group {
         let ask: Ask = decode(&message.payload)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !ask.is_sound() {
-            return Err(Status::invalid_argument("not a plan of a group"));
+            return Err(Status::invalid_argument("invalid formation plan"));
         }
         answer(&self.decide(|formation| formation.answer(ask)).await.map_err(stopped)?)
     }

@@ -1,13 +1,13 @@
-//! The topology in snapshots, on disk and on the way to other members.
+//! The snapshot encoding of the topology, on disk and on the wire.
 //!
 //! ```text
 //! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
 //!                       [ 5  postcard(authentication keys) ]  [ 3  the cluster's history ] ]
 //! ```
 //!
-//! What is in brackets was not there at first. Who does not know it passes it over, and who misses it takes it for
-//! empty, so that sentinels of both versions form one group. Part 4 is written only once an entry has
-//! needed a feature, since version 0.2 refuses it.
+//! Sections in brackets were added later. Older readers skip them, and a missing section reads as
+//! empty, so that mixed versions can form a group. Section 4 is written only once an entry has
+//! needed a feature, since version 0.2 rejects it.
 
 use std::io;
 
@@ -15,17 +15,17 @@ use slotward_topology::{Features, Topology};
 
 use super::history::ClusterHistory;
 
-/// The form of what follows the topology.
+/// Tag of the unmanaged groups section.
 const VERSION: u8 = 1;
-/// The form of what follows that.
+/// Tag of the indexes section.
 const VERSION_WITH_INDEXES: u8 = 2;
-/// The form of what features have added.
+/// Tag of the features section.
 const VERSION_WITH_FEATURES: u8 = 4;
 const VERSION_WITH_AUTH_KEYS: u8 = 5;
-/// The form of what comes last.
+/// Tag of the history section, which comes last.
 const VERSION_WITH_HISTORY: u8 = 3;
 
-/// Writes a topology down, and what happened.
+/// Encodes a topology and the cluster history.
 pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Result<Vec<u8>> {
     let mut bytes = postcard::to_stdvec(topology).map_err(io::Error::other)?;
     let later = postcard::to_stdvec(&(VERSION, &topology.unmanaged)).map_err(io::Error::other)?;
@@ -47,11 +47,11 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
     Ok(bytes)
 }
 
-/// Reads what any version has written. Earlier ones kept no history.
+/// Decodes a snapshot from any version. Older ones have no history.
 pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistory>)> {
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let (mut topology, rest) = postcard::take_from_bytes::<Topology>(bytes).map_err(invalid)?;
-    let text = "the topology in it is of a newer version of Slotward";
+    let text = "the topology was written by a newer version of Slotward";
     let newer = || io::Error::new(io::ErrorKind::InvalidData, text);
     let mut rest = match rest {
         [] => return Ok((topology, None)),

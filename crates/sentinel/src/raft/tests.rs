@@ -70,7 +70,8 @@ fn entries_that_are_missing_stop_the_start() {
 async fn what_is_sent_at_once_has_a_size() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
-    // What some changes of a cluster's users take: one more than fits, and then one that never does.
+    // Sizes typical of ACL changes: one entry more than fits in a batch, then one that exceeds a
+    // batch alone.
     for (index, bytes) in [400_000, 400_000, 400_000, 3_000_000, 10].into_iter().enumerate() {
         let (kind, payload) = (CommonKind::Users, vec![7; bytes]);
         let proposal = Proposal(Entry::SetCommon { kind, version: 0, payload });
@@ -132,7 +133,7 @@ async fn a_snapshot_outlives_a_restart_and_damage_to_it_is_noticed() {
     assert_eq!(again.applied_state().await.unwrap().0, Some(id));
     assert_eq!(again.topology().timing, timing);
     let path = dir.path().join("snapshot");
-    // A crash while the next one was being written leaves a beginning of it beside this one.
+    // A crash while writing the next snapshot leaves a partial file next to this one.
     std::fs::write(dir.path().join("snapshot.tmp"), b"SWSN\x01").unwrap();
     assert_eq!(open().unwrap().topology().timing, timing);
     let whole = std::fs::read(&path).unwrap();

@@ -12,7 +12,8 @@ use super::group::Group;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The log is held in memory, too. Beyond this a snapshot takes its place, however few entries it has.
+/// The log is also held in memory, so it is compacted beyond this size, regardless of the entry
+/// count.
 const LOG_BYTES_MAX: usize = 8 << 20;
 
 impl Group {
@@ -29,8 +30,8 @@ impl Group {
         }
     }
 
-    /// openraft changes voters in two steps, and leaves the second to the caller of the first, which may be gone. Until
-    /// then every decision needs a majority of the old voters, too.
+    /// Leaves joint consensus. openraft relies on the original caller for this step, and that
+    /// caller may be gone. Until then every commit also needs a majority of the old voters.
     async fn finish_membership_change(&self) {
         let stored = self.raft().metrics().borrow_watched().membership_config.clone();
         let membership = stored.membership();
@@ -49,9 +50,9 @@ impl Group {
             ChangeMembers::RemoveNodes(gone)
         };
         match self.raft().change_membership(change, self.inner.hosted.is_some()).await {
-            Ok(_) => tracing::info!("finished an interrupted change of the group's members"),
+            Ok(_) => tracing::info!("finished an interrupted membership change"),
             Err(error) => {
-                tracing::debug!("a change of the group's members is not finished: {error}")
+                tracing::debug!("cannot finish a membership change: {error}")
             }
         }
     }

@@ -6,12 +6,12 @@
 //! ```
 //!
 //! All numbers are little-endian; the checksum covers everything after itself. `durable` is the
-//! offset in the segment up to which the file was known to be on disk when the record was written.
-//! It tells a torn tail from damage: what a crash may tear is only what had not been synced, so a
-//! bad record is a tail unless some later record says that it had been synced.
+//! segment's fsynced offset at the time the record was written. It distinguishes a torn tail from
+//! corruption: a crash can only tear unsynced data, so a bad record is a torn tail unless a later
+//! record shows that it was fsynced.
 //!
-//! A segment that has a successor ends with a record that says so, written once the successor is on
-//! disk: the loss of the last segment is noticed.
+//! A segment ends with a seal record once its successor is durable, so that loss of the last
+//! segment is detected.
 //!
 //! **Invariant:** each segment begins with the records that are needed from older ones (the last
 //! vote, purge and commit), so a segment may be deleted when all its entries are purged.
@@ -29,22 +29,22 @@ const MAGIC: &[u8; 4] = b"SWRL";
 const VERSION: u32 = 1;
 const SEGMENT_HEADER_BYTES: usize = 16;
 const RECORD_HEADER_BYTES: usize = 25;
-/// Bytes after which a new segment is begun.
+/// Segment size that triggers rotation.
 const SEGMENT_BYTES: u64 = 4 << 20;
 const RECORD_BYTES_MAX: usize = 64 << 20;
 
-/// What a record holds.
+/// The record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A log entry at `index`.
     Entry,
-    /// The vote given last.
+    /// The latest vote.
     Vote,
-    /// Entries from `index` on are no more.
+    /// Deletes the entries from `index` on.
     Truncate,
-    /// Entries up to `index` are no more; the payload is the id of the last of them.
+    /// Deletes the entries up to `index`. The payload is the id of the last one.
     Purge,
-    /// What was known to be committed.
+    /// The last known committed log id.
     Committed,
     /// The segment is complete: the next one is on disk.
     Sealed,
@@ -78,9 +78,9 @@ impl Kind {
 /// One record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// What it holds.
+    /// The record type.
     pub(crate) kind: Kind,
-    /// The log index that it speaks of; zero where there is none.
+    /// The log index, or zero if not applicable.
     pub(crate) index: u64,
     /// Its encoded content.
     pub(crate) payload: Vec<u8>,
@@ -88,27 +88,26 @@ pub(crate) struct Record {
 
 const SEAL: Record = Record { kind: Kind::Sealed, index: 0, payload: Vec::new() };
 
-/// A log that cannot be opened or written.
+/// An error opening or writing the log.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum WalError {
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{path}: damaged at offset {offset}, with intact records after it; this is no torn tail. \
-         Restore the file, or remove this sentinel's folder and let it join its group anew"
+        "{path}: damaged at offset {offset}, with intact records after it; this is not a torn tail. \
+         Restore the file, or remove this sentinel's directory and let it rejoin its group"
     )]
     Damaged { path: PathBuf, offset: u64 },
     #[error("{path}: not a log segment of this version")]
     NotASegment { path: PathBuf },
     #[error(
-        "{path}: missing, though it was there. Restore it, or remove this sentinel's folder and let \
-         it join its group anew"
+        "{path}: log segment is missing. Restore it, or remove this sentinel's directory and let it rejoin its group"
     )]
     Missing { path: PathBuf },
     #[error(
-        "{path}: the log begins at entry {first} and the entries from {wanted} on are nowhere. \
-         Restore what is missing, or remove this sentinel's folder and let it join its group anew"
+        "{path}: the log begins at entry {first} and the entries from {wanted} on are missing. \
+         Restore them, or remove this sentinel's directory and let it rejoin its group"
     )]
     Gap { path: PathBuf, first: u64, wanted: u64 },
 }
@@ -122,7 +121,7 @@ pub(crate) struct Wal {
     bytes: u64,
     durable: u64,
     sealed: VecDeque<Segment>,
-    /// The last vote, purge and commit: what a new segment begins with.
+    /// The last vote, purge and commit, which start each new segment.
     carried: [Option<Record>; 3],
     purged: Option<u64>,
     poisoned: bool,
@@ -135,8 +134,8 @@ struct Segment {
 }
 
 impl Wal {
-    /// Opens the log in `dir`, which exists: its records in order, and the log to append to. A torn
-    /// tail is cut off.
+    /// Opens the log in the existing `dir` for appending, and returns its records in order.
+    /// Truncates a torn tail.
     pub(crate) fn open(dir: &Path) -> Result<(Wal, Vec<Record>), WalError> {
         let numbers = segment_numbers(dir)?;
         let mut records = Vec::new();
@@ -199,7 +198,7 @@ impl Wal {
         let path = segment_path(dir, last.number);
         let file = OpenOptions::new().append(true).open(&path).map_err(at(&path))?;
         if let Tail::Torn(offset) | Tail::Headless(offset) = tail {
-            tracing::warn!(file = %path.display(), offset, "cut off the torn tail of the log");
+            tracing::warn!(file = %path.display(), offset, "truncated the torn tail of the log");
             file.set_len(offset).and_then(|()| file.sync_all()).map_err(at(&path))?;
         }
         let mut wal = Wal {
@@ -215,7 +214,7 @@ impl Wal {
         };
         match tail {
             Tail::Clean(_) => {}
-            // What was cut may have been the records that the segment has to begin with.
+            // The truncated part may have included the records that must start a segment.
             Tail::Torn(_) => wal.rotate()?,
             Tail::Headless(_) => {
                 fs::remove_file(&path).map_err(at(&path))?;
@@ -229,8 +228,8 @@ impl Wal {
     /// Appends `records`; they are durable after the next [`Wal::sync`].
     ///
     /// # Errors
-    /// A failed write or sync poisons the log: how much of it reached the disk is unknown, so
-    /// nothing is written behind it any more.
+    /// A failed write or fsync poisons the log: it is unknown how much reached the disk, so all
+    /// later writes fail.
     pub(crate) fn append(&mut self, records: &[Record]) -> Result<(), WalError> {
         self.refuse_if_poisoned()?;
         if self.bytes >= SEGMENT_BYTES {
@@ -263,8 +262,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Ends the log in order: a last record that says of all others that they are on disk, so that
-    /// damage to any of them is noticed.
+    /// Closes the log cleanly, with a final record that marks all earlier ones as durable so that
+    /// their corruption is detected.
     pub(crate) fn finish(&mut self) -> Result<(), WalError> {
         self.sync()?;
         let Some(record) = self.carried.iter().flatten().last().cloned() else { return Ok(()) };
@@ -286,7 +285,7 @@ impl Wal {
     }
 
     fn rotate(&mut self) -> Result<(), WalError> {
-        assert_eq!(self.durable, self.bytes, "a segment is left only when all of it is on disk");
+        assert_eq!(self.durable, self.bytes, "a segment must be fsynced before rotation");
         let number = self.active.number + 1;
         let (file, bytes) = create_segment(&self.dir, number, &self.carried)?;
         let path = segment_path(&self.dir, self.active.number);
@@ -357,8 +356,8 @@ fn read_segment(
     Ok(Tail::Clean(at as u64))
 }
 
-/// Whether what stands from there on is the beginning of a segment's last record, which a crash cut
-/// short: all before it was on disk when the next segment was begun.
+/// Whether the bytes from `offset` are a torn seal record. Everything before it was durable when
+/// the next segment was created.
 fn is_torn_seal(bytes: &[u8], offset: u64) -> bool {
     let mut seal = Vec::new();
     encode(&mut seal, &SEAL, offset);
@@ -367,11 +366,11 @@ fn is_torn_seal(bytes: &[u8], offset: u64) -> bool {
     rest.len() <= seal.len() && rest[begun..].iter().all(|byte| *byte == 0)
 }
 
-/// Whether a record behind the bad one at `bad` says that the bad one had been on disk.
+/// Whether a later record shows that the invalid one at `bad` was fsynced.
 fn synced_later(bytes: &[u8], bad: usize) -> bool {
     (bad + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|at| {
         let durable = u64::from_le_bytes(bytes[at + 17..at + 25].try_into().expect("8 bytes"));
-        // Looked at before the checksum: of bytes that are no record, hardly any pass.
+        // A cheap filter before the checksum, which garbage rarely passes.
         durable > bad as u64 && durable <= at as u64 && decode(&bytes[at..]).is_some()
     })
 }

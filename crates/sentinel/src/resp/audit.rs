@@ -1,4 +1,4 @@
-//! What operators did, in the log: one line for each command whose row says so, with who sent it.
+//! The audit log: one line per audited command, with the client that sent it.
 
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use slotward_types::UnixMillis;
 use super::commands::{Call, Handled, printable};
 use super::table::TABLE;
 
-/// Writes these lines, and says how many it has left out.
+/// Rate-limits audit lines and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub(super) struct Audit(Mutex<AuditLimit>);
 
@@ -23,7 +23,7 @@ impl Audit {
         self.0.lock().expect("no holder of this lock panics").admits(id, now())
     }
 
-    /// Says what was left out. To be called now and then.
+    /// Logs the number of suppressed lines. Call periodically.
     pub(super) fn tick(&self) {
         let left_out = self.0.lock().expect("no holder of this lock panics").take_left_out(now());
         for (id, count) in left_out {
@@ -33,7 +33,7 @@ impl Audit {
     }
 }
 
-/// A command was executed: operators may want to know of it.
+/// Logs an executed command if it is audited.
 pub(super) fn note(call: &Call<'_>, id: CommandId, done: &Handled) {
     let is_audited = TABLE.registry.command(id).flags.has(Flags::AUDITED) && !call.only_asked;
     if !is_audited || !call.server.audit.admits(id) {

@@ -1,4 +1,4 @@
-//! `CLIENT`: the connections, seen and ended.
+//! `CLIENT`: inspecting and closing connections.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,14 +11,14 @@ use super::table::{ADMIN, FAST, Row};
 
 /// `CLIENT` and its subcommands.
 pub(super) static CLIENT: &[Row] = &[
-    Row::new("getname", 2, FAST, ("2.6.9", "Tells the connection's name."), |call| {
+    Row::new("getname", 2, FAST, ("2.6.9", "Returns the connection's name."), |call| {
         match call.session.name.as_str() {
             "" => call.reply.null(),
             name => call.reply.bulk(name.as_bytes()),
         }
         Ok(())
     }),
-    Row::new("id", 2, FAST, ("5.0.0", "Tells the connection's number."), |call| {
+    Row::new("id", 2, FAST, ("5.0.0", "Returns the connection's ID."), |call| {
         call.reply.integer(call.session.id as i64);
         Ok(())
     }),
@@ -26,37 +26,37 @@ pub(super) static CLIENT: &[Row] = &[
         call.reply.verbatim("txt", call.session.describe().as_bytes());
         Ok(())
     }),
-    Row::new("kill", -3, ADMIN, ("2.4.0", "Ends connections."), kill),
-    Row::new("list", -2, ADMIN, ("2.4.0", "Describes the connections, a line each."), |call| {
+    Row::new("kill", -3, ADMIN, ("2.4.0", "Closes the matching client connections."), kill),
+    Row::new("list", -2, ADMIN, ("2.4.0", "Lists the connections, one per line."), |call| {
         let clients = call.server.clients();
         let lines: String = clients.iter().map(|client| client.seen().line).collect();
         call.reply.verbatim("txt", lines.as_bytes());
         Ok(())
     }),
-    Row::new("setinfo", 4, FAST, ("7.2.0", "Tells about the client's library."), setinfo),
-    Row::new("setname", 3, FAST, ("2.6.9", "Names the connection."), |call| {
+    Row::new("setinfo", 4, FAST, ("7.2.0", "Sets the client library's name or version."), setinfo),
+    Row::new("setname", 3, FAST, ("2.6.9", "Assigns a name to the connection."), |call| {
         call.session.name = name(&call.args[2])?;
         call.reply.ok();
         Ok(())
     }),
 ];
 
-/// What others see of a connection.
+/// A snapshot of a connection's state, for other connections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Seen {
     pub(super) user: Option<Box<[u8]>>,
     is_subscribed: bool,
-    /// As `CLIENT LIST` has it.
+    /// Its line in `CLIENT LIST`.
     line: String,
 }
 
-/// A connection, as others know it.
+/// A connection's entry in the client registry.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     pub(super) id: u64,
     address: String,
     seen: Mutex<Seen>,
-    /// Notified when it is to end.
+    /// Notified to close the connection.
     pub(super) killed: Notify,
 }
 
@@ -72,7 +72,7 @@ impl Client {
         self.seen.lock().expect("no holder of this lock panics").clone()
     }
 
-    /// Takes over what has changed.
+    /// Refreshes the snapshot from the session.
     pub(super) fn update(&self, session: &Session) {
         *self.seen.lock().expect("no holder of this lock panics") = Seen {
             user: session.user.clone(),
@@ -100,7 +100,7 @@ impl Session {
     }
 }
 
-/// A name that a client gives itself.
+/// Validates a client name.
 pub(super) fn name(name: &[u8]) -> Result<String, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err(
@@ -187,7 +187,7 @@ fn kill(call: &mut Call<'_>) -> Handled {
         } else if spares_self {
             continue;
         } else {
-            // It hears of that first.
+            // Send the reply before closing.
             call.then = Then::Close;
         }
         count += 1;

@@ -1,4 +1,4 @@
-//! The commands of a sentinel: one row each, and those that are not about masters.
+//! A sentinel's command table, and the handlers of its general commands.
 
 use slotward_commands::{
     Channels, CommandId, Flags, Found, Reach, command_count, command_docs, command_info,
@@ -19,84 +19,91 @@ const SLOTWARD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// One command being executed.
 pub(crate) struct Call<'a> {
-    /// What all connections share.
+    /// State shared by all connections.
     pub(crate) server: &'a Server,
     /// The connection.
     pub(crate) session: &'a mut Session,
-    /// What the sentinel knows.
+    /// A snapshot of the sentinel's state.
     pub(crate) view: &'a SentinelView,
     /// Name and arguments.
     pub(crate) args: Args<'a>,
-    /// Where the reply goes.
+    /// The reply buffer.
     pub(crate) reply: &'a mut Reply,
-    /// Nothing was to be changed: operators need not know of it.
+    /// Set if the call changed nothing, so that it is not audited.
     pub(crate) only_asked: bool,
-    /// What is to be done after it.
+    /// The action to run after the handler.
     pub(crate) then: Then,
 }
 
-/// What a command asks of its connection's task.
+/// An action that the connection's task runs after a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Only to send the reply.
+    /// Only send the reply.
     Nothing,
-    /// To close the connection.
+    /// Close the connection.
     Close,
-    /// To ask for a failover.
+    /// Request a failover.
     FailOver(FailoverRequest),
-    /// To have the silent sentinels leave the group.
+    /// Remove unreachable sentinels from the Raft group.
     ForgetSilent,
-    /// To have these times put in force.
+    /// Apply these timing settings.
     Time(Timing),
-    /// To have the log let go of a group in this epoch, and only then to answer.
+    /// Release a group from Raft management at this epoch, then reply.
     Release(String, Epoch),
-    /// To have the log forget that it once let go of a group.
+    /// Clear a group's released state.
     ForgetRelease(String),
-    /// To end the process in order.
+    /// Shut down gracefully.
     Stop,
 }
 
-/// What a handler answers when it refuses: the whole error, prefix included.
+/// A handler's result. The error is the full reply text, including the error code.
 pub(crate) type Handled = Result<(), String>;
 
-const ABOUT_CLIENTS: (&str, &str) = ("2.4.0", "Commands about connections.");
+const ABOUT_CLIENTS: (&str, &str) = ("2.4.0", "Manages client connections.");
 
 /// Every command.
 pub(super) static COMMANDS: &[Row] = &[
-    Row::new("acl", -2, ADMIN, ("6.0.0", "Commands about users."), container).above(users::ACL),
-    Row::new("auth", -2, OPEN, ("1.0.0", "Logs the connection in."), users::auth),
+    Row::new("acl", -2, ADMIN, ("6.0.0", "Manages users and permissions."), container)
+        .above(users::ACL),
+    Row::new("auth", -2, OPEN, ("1.0.0", "Authenticates as a user."), users::auth),
     Row::new("client", -2, FAST, ABOUT_CLIENTS, container).above(clients::CLIENT),
-    Row::new("cluster", -2, FAST, ("3.0.0", "Tells who owns which slots."), container)
+    Row::new("cluster", -2, FAST, ("3.0.0", "Inspects the cluster topology."), container)
         .above(CLUSTER),
     Row::new("command", -1, FAST, ("2.8.13", "Describes the commands."), command).above(COMMAND),
-    Row::new("hello", -1, OPEN, ("6.0.0", "Chooses the protocol."), hello),
-    Row::new("info", -1, FAST, ("1.0.0", "Describes the sentinel."), info),
+    Row::new("hello", -1, OPEN, ("6.0.0", "Negotiates the protocol version."), hello),
+    Row::new("info", -1, FAST, ("1.0.0", "Returns the sentinel's state and statistics."), info),
     Row::new(
         "ping",
         -1,
         FAST.and(Flags::WHILE_SUBSCRIBED),
-        ("1.0.0", "Tells whether somebody is there."),
+        ("1.0.0", "Checks that the sentinel is responsive."),
         ping,
     ),
-    Row::new("psubscribe", -2, PUBSUB, ("2.0.0", "Listens for events of patterns."), psubscribe)
+    Row::new("psubscribe", -2, PUBSUB, ("2.0.0", "Subscribes to events by pattern."), psubscribe)
         .reaching(Reach::channels(Channels::Patterns(1))),
-    Row::new("publish", 3, PUBSUB, ("2.0.0", "Hears what another sentinel says."), publish),
-    Row::new("punsubscribe", -1, PUBSUB, ("2.0.0", "Stops listening."), punsubscribe),
-    Row::new("quit", -1, OPEN.and(Flags::WHILE_SUBSCRIBED), ("1.0.0", "Closes."), quit),
+    Row::new("publish", 3, PUBSUB, ("2.0.0", "Accepts a peer's hello message."), publish),
+    Row::new("punsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from patterns."), punsubscribe),
+    Row::new(
+        "quit",
+        -1,
+        OPEN.and(Flags::WHILE_SUBSCRIBED),
+        ("1.0.0", "Disconnects the client."),
+        quit,
+    ),
     Row::new(
         "reset",
         1,
         OPEN.and(Flags::WHILE_SUBSCRIBED),
-        ("6.2.0", "Puts the connection back to its beginning."),
+        ("6.2.0", "Restores the connection's initial state."),
         reset,
     ),
-    Row::new("role", 1, FAST, ("2.8.12", "Names the masters."), role),
-    Row::new("sentinel", -2, ADMIN, ("2.8.4", "Commands about masters."), container)
+    Row::new("role", 1, FAST, ("2.8.12", "Returns the role and the monitored masters."), role),
+    Row::new("sentinel", -2, ADMIN, ("2.8.4", "Manages monitored masters."), container)
         .above(sentinel::SUBCOMMANDS),
-    Row::new("shutdown", -1, CHANGE, ("1.0.0", "Ends the process."), shutdown),
-    Row::new("subscribe", -2, PUBSUB, ("2.0.0", "Listens for events."), subscribe)
+    Row::new("shutdown", -1, CHANGE, ("1.0.0", "Stops the sentinel."), shutdown),
+    Row::new("subscribe", -2, PUBSUB, ("2.0.0", "Subscribes to event channels."), subscribe)
         .reaching(Reach::channels(Channels::From(1))),
-    Row::new("unsubscribe", -1, PUBSUB, ("2.0.0", "Stops listening."), unsubscribe),
+    Row::new("unsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from channels."), unsubscribe),
 ];
 
 static CLUSTER: &[Row] = &[
@@ -109,15 +116,15 @@ static CLUSTER: &[Row] = &[
         call.reply.verbatim("txt", text.as_bytes());
         Ok(())
     }),
-    Row::new("keyslot", 3, FAST, ("3.0.0", "Tells the slot of a key."), |call| {
+    Row::new("keyslot", 3, FAST, ("3.0.0", "Computes a key's hash slot."), |call| {
         call.reply.integer(slot_of(&call.args[2]).get().into());
         Ok(())
     }),
-    Row::new("myid", 2, FAST, ("3.0.0", "Tells this sentinel's id."), |call| {
+    Row::new("myid", 2, FAST, ("3.0.0", "Returns this sentinel's ID."), |call| {
         call.reply.bulk(call.server.me.id.as_bytes());
         Ok(())
     }),
-    Row::new("nodes", 2, FAST, ("3.0.0", "Describes the nodes, a line each."), |call| {
+    Row::new("nodes", 2, FAST, ("3.0.0", "Lists the nodes, one per line."), |call| {
         let text = slotward_topology::nodes(&seen(call.view, &call.session.viewpoint));
         call.reply.verbatim("txt", text.as_bytes());
         Ok(())
@@ -126,7 +133,7 @@ static CLUSTER: &[Row] = &[
         slotward_topology::shards(&seen(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
-    Row::new("slots", 2, FAST, ("3.0.0", "Tells who serves which slots."), |call| {
+    Row::new("slots", 2, FAST, ("3.0.0", "Lists slot ranges and their nodes."), |call| {
         slotward_topology::slots(&seen(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
@@ -137,17 +144,17 @@ static COMMAND: &[Row] = &[
         command_count(&TABLE.registry, call.reply);
         Ok(())
     }),
-    Row::new("docs", -2, FAST, ("7.0.0", "Documents commands."), |call| {
+    Row::new("docs", -2, FAST, ("7.0.0", "Returns command documentation."), |call| {
         command_docs(&TABLE.registry, call.args.from(2), call.reply);
         Ok(())
     }),
     Row::new("info", -2, FAST, ("2.8.13", "Describes commands."), command),
-    Row::new("list", -2, FAST, ("7.0.0", "Names the commands."), |call| {
+    Row::new("list", -2, FAST, ("7.0.0", "Lists the command names."), |call| {
         command_list(&TABLE.registry, call.args.from(2), call.reply).map_err(|it| it.to_string())
     }),
 ];
 
-/// Executes one command; whatever happens, there is a reply.
+/// Executes one command and writes its reply or error.
 pub(crate) fn execute(call: &mut Call<'_>) {
     let begun = call.reply.len();
     let done = admit(call).and_then(|id| {
@@ -161,8 +168,8 @@ pub(crate) fn execute(call: &mut Call<'_>) {
     }
 }
 
-/// Finds the command and asks whether it may run now. The order of the questions decides which
-/// error a client sees.
+/// Looks up the command and checks that it may run. The order of the checks determines which error
+/// a client sees.
 fn admit(call: &Call<'_>) -> Result<CommandId, String> {
     let registry = &TABLE.registry;
     let found = registry.find(call.args);
@@ -187,17 +194,17 @@ fn admit(call: &Call<'_>) -> Result<CommandId, String> {
     Ok(id)
 }
 
-/// A command that needs a second word, and a second word that it does not know, never come so far.
+/// Placeholder handler: a missing or unknown subcommand is rejected earlier.
 fn container(_: &mut Call<'_>) -> Handled {
     Err("ERR syntax error".into())
 }
 
-/// At most `len` bytes of what a client sent, fit to be shown to it.
+/// Converts at most `len` bytes of client input to text, lossily.
 pub(crate) fn printable(bytes: &[u8], len: usize) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(len)]).into_owned()
 }
 
-/// Text without the bytes that cannot be.
+/// Returns the bytes as text if they are valid UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
@@ -301,7 +308,7 @@ fn reset(call: &mut Call<'_>) -> Handled {
 
 fn shutdown(call: &mut Call<'_>) -> Handled {
     for option in call.args.from(1).iter() {
-        // There is nothing to save and nobody to wait for: the options change nothing.
+        // There is no data to save and no replica to wait for, so the options have no effect.
         let known = [&b"nosave"[..], b"save", b"now", b"force", b"abort"];
         if !known.iter().any(|known| known.eq_ignore_ascii_case(option)) {
             return Err("ERR syntax error".into());
@@ -324,7 +331,7 @@ fn role(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-/// Other sentinels say hello here, too.
+/// Other sentinels also publish hello messages to us directly.
 fn publish(call: &mut Call<'_>) -> Handled {
     if &call.args[1] != slotward_redis_sentinel::CHANNEL.as_bytes() {
         return Err("ERR Only HELLO messages are accepted by Sentinel instances.".into());
@@ -444,13 +451,13 @@ fn info_clients(call: &Call<'_>) -> String {
     section("Clients", &fields)
 }
 
-/// Processor time of this process, in seconds.
+/// CPU time of this process, in seconds.
 fn info_cpu(_: &Call<'_>) -> String {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name of the program, in parentheses, may hold spaces.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let ticks = |index| fields.split_whitespace().nth(index).and_then(|word| word.parse().ok());
-    // Linux counts hundredths, whatever its own clock does.
+    // Linux reports these in 1/100 s, regardless of the kernel's tick rate.
     let seconds = |index| format!("{:.6}", ticks(index).unwrap_or(0.0) / 100.0);
     section("CPU", &[("used_cpu_sys", seconds(12)), ("used_cpu_user", seconds(11))])
 }

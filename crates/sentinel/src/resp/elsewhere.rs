@@ -1,5 +1,5 @@
-//! What a client is shown of nodes and sentinels that it reaches otherwise than they announced, as over
-//! TLS or through the published ports of containers.
+//! Address translation for clients that do not use the announced addresses, such as TLS clients or
+//! clients of published container ports.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use slotward_types::host_port;
 
 use crate::control::SentinelView;
 
-/// The view as the client wants it.
+/// Translates the view's addresses for this client.
 pub(super) fn view(mut view: SentinelView, client: &Viewpoint) -> SentinelView {
     view.topology = view.topology.seen_from(client);
     let Some(host) = &client.host else { return view };
@@ -22,8 +22,8 @@ pub(super) fn view(mut view: SentinelView, client: &Viewpoint) -> SentinelView {
     view
 }
 
-/// An event's words with every address of a node or a sentinel at this host. The words do not say
-/// which of them are addresses: a host counts if its port follows.
+/// Replaces the host of every node or sentinel address in an event with `host`. Events are
+/// unstructured, so a host is recognized by the port that follows it.
 pub(super) fn event(view: &SentinelView, host: &str, message: &str) -> String {
     let sentinels = view.group.members.values().map(|member| member.resp.clone());
     let nodes = view.topology.nodes.values().map(|node| format!("{}:{}", node.host, node.port));

@@ -1,7 +1,7 @@
-//! The RESP side on port 26379: what clients of Redis's sentinels ask, in the same shapes.
+//! The RESP server on port 26379, compatible with Redis Sentinel clients.
 //!
-//! A handler is a pure function of the arguments, the connection's state and a [`SentinelView`] of what the
-//! sentinel knows; the connection's task performs what it asks for ([`Then`]).
+//! A handler is a synchronous function of the arguments, the session and a [`SentinelView`]. The
+//! connection's task runs any [`FollowUp`] that it requests.
 
 mod audit;
 mod clients;

@@ -1,10 +1,9 @@
-//! The `SENTINEL` family: masters, replicas and sentinels in the shapes that clients know.
+//! The `SENTINEL` commands, with Redis Sentinel's reply formats.
 //!
-//! Every shard is a master with a name. What the protocol of Redis's sentinels asks about and ours
-//! does not have is answered with the nearest truth: a ping is a heartbeat here, the quorum is the
-//! majority of the group, and `SENTINEL RESET` has the leader take sentinels that are silent out of
-//! the group: the rest of what it would forget is in the Raft log and not guessed from gossip. Groups that are
-//! watched as Redis's sentinels do it (`watched`) have all of that, and answer for themselves.
+//! Every shard appears as a named master. Redis Sentinel concepts map to their closest equivalent:
+//! a ping is a heartbeat, the quorum is the Raft majority, and `SENTINEL RESET` only makes the
+//! leader remove unreachable sentinels, since all other state comes from the Raft log rather than
+//! gossip. Groups monitored with the Redis Sentinel protocol (`watched`) need no mapping.
 
 use slotward_commands::Secrets;
 use slotward_failover::{FailoverMode, FailoverRequest, LinkState, NodeRole, NodeStatus};
@@ -22,32 +21,38 @@ use crate::status;
 
 /// The subcommands.
 pub(super) static SUBCOMMANDS: &[Row] = &[
-    Row::new("ckquorum", 3, ADMIN, ("2.8.4", "Says whether a failover is possible."), ckquorum),
+    Row::new("ckquorum", 3, ADMIN, ("2.8.4", "Checks whether a failover is possible."), ckquorum),
     Row::new("config", -4, CHANGE, ("6.2.0", "Shows or changes settings."), watched::config)
         .hiding(Secrets::After(&[("sentinel-pass", 1)])),
-    Row::new("debug", -2, ADMIN, ("7.0.0", "Shows or changes times."), watched::debug),
-    Row::new("failover", 3, CHANGE, ("2.8.4", "Has a replica take over."), failover),
-    Row::new("flushconfig", 2, ADMIN, ("2.8.4", "Writes the settings' file."), watched::save),
+    Row::new("debug", -2, ADMIN, ("7.0.0", "Gets or sets internal timers."), watched::debug),
+    Row::new("failover", 3, CHANGE, ("2.8.4", "Starts a manual failover."), failover),
+    Row::new("flushconfig", 2, ADMIN, ("2.8.4", "Saves the config file."), watched::save),
     Row::new(
         "get-master-addr-by-name",
         3,
         ADMIN,
-        ("2.8.4", "Tells where a master is."),
+        ("2.8.4", "Returns a master's current address."),
         get_master_addr_by_name,
     ),
     Row::new("help", 2, ADMIN, ("6.2.0", "Lists the subcommands."), help),
-    Row::new("info-cache", -3, ADMIN, ("3.2.0", "Shows servers' INFO."), watched::info_cache),
+    Row::new(
+        "info-cache",
+        -3,
+        ADMIN,
+        ("3.2.0", "Returns the servers' cached INFO."),
+        watched::info_cache,
+    ),
     Row::new(
         "is-master-down-by-addr",
         6,
         ADMIN,
-        ("2.8.4", "Answers another sentinel."),
+        ("2.8.4", "Reports whether a master is down, and optionally votes for a leader."),
         watched::is_master_down,
     ),
     Row::new("master", 3, ADMIN, ("2.8.4", "Describes a master."), master),
     Row::new("masters", 2, ADMIN, ("2.8.4", "Describes every master."), masters),
-    Row::new("monitor", 6, CHANGE, ("2.8.4", "Watches another master."), watched::monitor),
-    Row::new("myid", 2, ADMIN, ("6.2.0", "Tells this sentinel's id."), |call| {
+    Row::new("monitor", 6, CHANGE, ("2.8.4", "Adds a master to monitor."), watched::monitor),
+    Row::new("myid", 2, ADMIN, ("6.2.0", "Returns this sentinel's ID."), |call| {
         call.reply.bulk(call.server.me.id.as_bytes());
         Ok(())
     }),
@@ -55,20 +60,20 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
         "pending-scripts",
         2,
         ADMIN,
-        ("2.8.4", "Lists calls of scripts."),
+        ("2.8.4", "Lists running and queued scripts."),
         watched::pending_scripts,
     ),
-    Row::new("remove", 3, CHANGE, ("2.8.4", "Stops watching a master."), watched::remove),
+    Row::new("remove", 3, CHANGE, ("2.8.4", "Removes a monitored master."), watched::remove),
     Row::new("replicas", 3, ADMIN, ("5.0.0", "Describes a master's replicas."), replicas),
-    Row::new("reset", 3, CHANGE, ("2.8.4", "Forgets who is silent."), reset),
+    Row::new("reset", 3, CHANGE, ("2.8.4", "Clears stale discovery state."), reset),
     Row::new("sentinels", 3, ADMIN, ("2.8.4", "Describes the other sentinels."), sentinels),
-    Row::new("set", -5, CHANGE, ("2.8.4", "Changes how a master is watched."), watched::set)
+    Row::new("set", -5, CHANGE, ("2.8.4", "Sets a master's monitoring options."), watched::set)
         .hiding(Secrets::After(&[("auth-pass", 1), ("rename-command", 2)])),
     Row::new(
         "simulate-failure",
         -3,
         ADMIN,
-        ("3.2.0", "Has this sentinel crash in a failover."),
+        ("3.2.0", "Makes this sentinel crash during a failover, for testing."),
         watched::simulate_failure,
     ),
     Row::new("slaves", 3, ADMIN, ("2.8.0", "Describes a master's replicas."), replicas),
@@ -76,21 +81,18 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
         "slotward-history",
         -2,
         ADMIN,
-        (
-            "7.2.0",
-            "Tells what happened to the cluster, as JSON: SINCE milliseconds, COUNT of events.",
-        ),
+        ("7.2.0", "Returns the cluster history as JSON, filtered by SINCE (Unix ms) and COUNT."),
         history,
     ),
-    Row::new("slotward-status", 2, ADMIN, ("7.2.0", "Tells everything, as JSON."), |call| {
+    Row::new("slotward-status", 2, ADMIN, ("7.2.0", "Returns the full status as JSON."), |call| {
         let text = status::json(&call.server.me, call.view);
         call.reply.bulk(text.as_bytes());
         Ok(())
     }),
 ];
 
-/// What Redis's sentinels wait for a failover before they start over; shown because clients read
-/// it, ours start over when the leader changes.
+/// Redis Sentinel's default failover timeout, reported only because clients read it. Our failovers
+/// restart when the leader changes.
 const FAILOVER_TIMEOUT_MS: u64 = 180_000;
 
 /// `[SINCE ms] [COUNT n]`.
@@ -315,11 +317,11 @@ fn info_line(view: &SentinelView, shard: &Shard) -> String {
 
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
 
-/// What a command names.
+/// The result of looking up a master by name.
 enum Named<'a> {
     /// A shard of the topology.
     Shard(&'a Shard),
-    /// A group that is watched as Redis's sentinels do it.
+    /// A group monitored with the Redis Sentinel protocol.
     Group(String),
 }
 
@@ -334,7 +336,7 @@ fn majority(view: &SentinelView) -> usize {
     view.group.voters.len() / 2 + 1
 }
 
-/// How many sentinels answer, this one included.
+/// Counts the reachable voters, including this sentinel.
 fn usable(view: &SentinelView) -> usize {
     let down = |id| view.silence.get(id).is_some_and(|(_, down)| *down);
     view.group.voters.iter().filter(|id| !down(*id)).count()
@@ -375,7 +377,7 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
     fields
 }
 
-/// What a master and a replica have in common, in the order that Redis's sentinels use.
+/// The fields common to masters and replicas, in Redis Sentinel's order.
 fn common_fields(
     view: &SentinelView,
     name: &str,
@@ -419,7 +421,7 @@ fn common_fields(
     fields
 }
 
-/// The role that the node's last heartbeat told.
+/// The role reported in the node's last heartbeat.
 fn reported(kind: &str, status: Option<&NodeStatus>) -> &'static str {
     let beat = status.and_then(|status| status.heartbeat.as_ref());
     match beat.map(|beat| beat.role) {

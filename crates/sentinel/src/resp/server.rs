@@ -1,4 +1,4 @@
-//! Listening and the connections: reading commands, writing replies and events.
+//! The accept loop and client connections: reads commands, writes replies and events.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,58 +31,59 @@ use crate::raft::Member;
 use crate::say::Limited;
 use crate::watched::Watched;
 
-/// What a client of a sentinel may send: commands here are short.
+/// Request size limits. Sentinel commands are short.
 const LIMITS: Limits =
     Limits { bulk_bytes_max: 1 << 20, args_max: 1 << 10, inline_bytes_max: 64 << 10 };
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-/// Connections that have not authenticated within [`AUTH_GRACE`]. Of more, the oldest are closed.
+/// Maximum number of connections still unauthenticated after [`AUTH_GRACE`]. The oldest are closed
+/// first.
 const UNAUTHENTICATED_MAX: usize = 256;
 const AUTH_GRACE: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 16 << 10;
-/// Replies are written when they have grown to this, even if more commands wait.
+/// Reply buffer size that triggers a write, even if more commands are pending.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// What all connections share.
+/// State shared by all connections.
 pub(crate) struct Server {
-    /// Speaks to the task that watches the nodes.
+    /// Handle to the control task.
     pub(crate) control: Control,
     /// This sentinel.
     pub(crate) me: Member,
     /// The port that clients connect to.
     pub(crate) port: u16,
-    /// Which clients are told another host than the announced ones.
+    /// Per-client overrides of the announced hosts.
     pub(crate) announce_to: slotward_config::ClientHosts,
-    /// The groups that are watched as Redis's sentinels do it.
+    /// The groups monitored with the Redis Sentinel protocol.
     pub(crate) watched: Watched,
-    /// Who may do what.
+    /// The ACL users.
     users: Mutex<Arc<Users>>,
-    /// What operators did.
+    /// The audit log.
     pub(super) audit: Audit,
-    /// Sets the least important messages that are logged.
+    /// Sets the log level.
     pub(crate) set_log_level: fn(&str),
-    /// Most clients at once.
+    /// Maximum number of concurrent clients.
     pub(crate) clients_max: usize,
-    /// How long a client may say nothing; for ever, if there is no limit.
+    /// The client idle timeout, if any.
     silence_max: Option<Duration>,
-    /// The same for a client that has not authenticated.
+    /// The idle timeout for unauthenticated clients.
     auth_timeout: Option<Duration>,
     /// Its certificates.
     pub(super) tls: Option<Arc<Tls>>,
     /// When the process started.
     pub(crate) started: Instant,
-    /// Becomes true when the process is asked to end.
+    /// Set when shutdown is requested.
     pub(crate) stop: watch::Sender<bool>,
-    /// The connections of those who asked for it. They end with the process: a script may then start another one on
-    /// the same ports.
+    /// The connections that sent `SHUTDOWN`. They stay open until exit, so that a script can then
+    /// start another process on the same ports.
     stoppers: Mutex<Vec<(ReadHalf<Wire>, WriteHalf<Wire>)>>,
-    /// How many connections there have been.
+    /// Total number of connections accepted.
     clients_ever: AtomicU64,
-    /// Those that there are.
+    /// The connected clients.
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
 impl Server {
-    /// Nobody is connected.
+    /// Creates a server with no clients.
     pub(crate) fn new(
         config: &SentinelConfig,
         me: Member,
@@ -114,12 +115,12 @@ impl Server {
         })
     }
 
-    /// Who may do what, at this moment.
+    /// Returns a snapshot of the ACL users.
     pub(crate) fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.lock().expect("no holder of this lock panics"))
     }
 
-    /// Changes that, wholly or not at all.
+    /// Updates the ACL users atomically.
     pub(super) fn change_users(&self, edit: impl FnOnce(&mut Users) -> Handled) -> Handled {
         let mut users = self.users.lock().expect("no holder of this lock panics");
         let mut changed = Users::clone(&users);
@@ -134,7 +135,7 @@ impl Server {
         clients.values().cloned().collect()
     }
 
-    /// How many there are.
+    /// The number of connected clients.
     pub(super) fn client_count(&self) -> usize {
         self.clients.lock().expect("no holder of this lock panics").len()
     }
@@ -147,7 +148,7 @@ impl Server {
             .for_each(|client| client.killed.notify_one());
     }
 
-    /// Ends the connections whose user is gone.
+    /// Closes the connections of deleted users.
     pub(super) fn end_clients_without_user(&self) {
         let users = self.users();
         for client in self.clients() {
@@ -158,11 +159,11 @@ impl Server {
     }
 }
 
-/// Takes connections until the sentinel stops.
+/// Accepts connections until the sentinel stops.
 pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: TcpListener) {
     let mut said = Limited::new(Duration::from_secs(5));
     let mut spare = SpareDescriptor::default();
-    // Under TLS nobody can be told why without a handshake.
+    // A TLS client cannot be sent an error without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { TOO_MANY };
     let mut minute = tokio::time::interval(Duration::from_secs(60));
     let (mut grace, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
@@ -184,7 +185,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
         match accepted {
             Ok((stream, peer)) => {
                 let (server, tls) = (Arc::clone(&server), tls.clone());
-                // A client that went away in the middle is no news.
+                // A disconnect during the handshake is not logged.
                 let handshake = tokio::spawn(async move {
                     stream.set_nodelay(true)?;
                     let wire = match &tls {
@@ -199,7 +200,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
             Err(error)
                 if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, reply) > 0 => {}
             Err(error) => {
-                said.warn(|| format!("cannot take a connection: {error}"));
+                said.warn(|| format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -218,12 +219,12 @@ struct Connection {
     spans: Vec<Span>,
 }
 
-/// Whether to go on with a connection.
+/// Whether to keep serving a connection.
 #[derive(PartialEq, Eq)]
 enum Next {
     Go,
     Close,
-    /// The process ends, and the connection with it.
+    /// Shut down the process.
     Stop,
 }
 
@@ -270,7 +271,7 @@ impl Connection {
     async fn serve(&mut self) -> io::Result<Next> {
         loop {
             self.buffer.reserve(READ_BYTES);
-            // Who has subscribed listens, and need say nothing.
+            // Subscribers are exempt from the idle timeout.
             let silence_max = self.server.silence_max.filter(|_| !self.session.is_subscribed());
             let auth_timeout = self.server.auth_timeout.filter(|_| self.session.user.is_none());
             let silence_max = silence_max.into_iter().chain(auth_timeout).min();
@@ -283,7 +284,7 @@ impl Connection {
                 () = silence(silence_max) => Next::Close,
                 event = next_event(&mut self.events) => match event {
                     Ok(event) => self.deliver(&event).await?,
-                    // It reads too slowly to be told everything, so it is told that it was not.
+                    // Disconnect a slow subscriber rather than drop events silently.
                     Err(RecvError::Lagged(_) | RecvError::Closed) => Next::Close,
                 },
             };
@@ -296,7 +297,7 @@ impl Connection {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let writing = async {
             self.output.write_all(bytes).await?;
-            // Over TLS a record may be kept back until then.
+            // TLS may buffer a record until flushed.
             self.output.flush().await
         };
         match self.session.user {
@@ -305,7 +306,7 @@ impl Connection {
         }
     }
 
-    /// Executes the whole commands in the buffer and writes their replies.
+    /// Executes the complete commands in the buffer and writes their replies.
     async fn execute(&mut self) -> io::Result<Next> {
         let mut buffer = std::mem::take(&mut self.buffer);
         let mut reply = Reply::new(Vec::new(), self.session.protocol);
@@ -336,7 +337,7 @@ impl Connection {
             }
         };
         buffer.drain(..start);
-        // The arguments found so far of a command that is begun have moved with it.
+        // Rebase the spans of a partially parsed command.
         self.spans.iter_mut().for_each(|span| span.start -= start as u32);
         self.buffer = buffer;
         self.client.update(&self.session);
@@ -411,7 +412,7 @@ impl Connection {
     }
 }
 
-/// Returns when so much time has passed, if there is a limit.
+/// Sleeps for `limit`, or forever if there is none.
 async fn silence(limit: Option<Duration>) {
     match limit {
         Some(limit) => tokio::time::sleep(limit).await,
@@ -419,7 +420,7 @@ async fn silence(limit: Option<Duration>) {
     }
 }
 
-/// The next event; never, while nothing is subscribed.
+/// Waits for the next event. Never resolves without a subscription.
 async fn next_event(
     events: &mut Option<Receiver<Arc<Published>>>,
 ) -> Result<Arc<Published>, RecvError> {
@@ -429,7 +430,7 @@ async fn next_event(
     }
 }
 
-/// Has a connection among those that there are for as long as it lasts.
+/// A guard that keeps a connection in the client registry.
 struct Listed<'s>(&'s Server, u64);
 
 impl<'s> Listed<'s> {

@@ -1,4 +1,4 @@
-//! What a connection remembers between commands.
+//! Per-connection state.
 
 use std::collections::BTreeSet;
 
@@ -10,9 +10,9 @@ use slotward_topology::Viewpoint;
 pub(crate) struct Session {
     /// `CLIENT ID`.
     pub(crate) id: u64,
-    /// Where it comes from.
+    /// The client's address.
     pub(crate) address: String,
-    /// Where it stands, and so how it reaches everybody.
+    /// Determines which addresses are reported to the client.
     pub(crate) viewpoint: Viewpoint,
     /// `CLIENT SETNAME`.
     pub(crate) name: String,
@@ -20,9 +20,9 @@ pub(crate) struct Session {
     pub(crate) library: String,
     /// `CLIENT SETINFO LIB-VER`.
     pub(crate) library_version: String,
-    /// The version of the protocol it speaks.
+    /// The RESP version.
     pub(crate) protocol: Protocol,
-    /// Who it is; nobody yet may only log in.
+    /// The authenticated user. An unauthenticated client can only log in.
     pub(crate) user: Option<Box<[u8]>>,
     /// `SUBSCRIBE`.
     pub(crate) channels: BTreeSet<Vec<u8>>,
@@ -31,17 +31,17 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Whether it hears of events.
+    /// Whether it has any subscriptions.
     pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions() > 0
     }
 
-    /// Channels and patterns together.
+    /// The number of subscribed channels and patterns.
     pub(crate) fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
 
-    /// Back to how it was when it connected.
+    /// Restores the initial state.
     pub(crate) fn reset(&mut self, user: Option<Box<[u8]>>) {
         let (id, address) = (self.id, std::mem::take(&mut self.address));
         let viewpoint = std::mem::take(&mut self.viewpoint);

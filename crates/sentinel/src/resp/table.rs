@@ -1,4 +1,4 @@
-//! The commands of a sentinel as rows, and who may run them.
+//! The row type, flags and registry of the sentinel's command table.
 
 use std::sync::LazyLock;
 
@@ -10,29 +10,30 @@ pub(super) type Handler = fn(&mut Call<'_>) -> Handled;
 
 /// A command or a subcommand.
 pub(super) struct Row {
-    /// All that is known of it; the rows of `below` are added.
+    /// The command's metadata, without its subcommands.
     command: Command,
-    /// What runs it.
+    /// The handler.
     run: Handler,
-    /// What it has below it.
+    /// The subcommands.
     below: &'static [Row],
 }
 
-/// What every command here has: there are no data that could be loading or stale.
+/// Flags common to all commands: a sentinel has no data that could be loading or stale.
 const ANYTIME: Flags = Flags::ANYTIME.and(Flags::NOSCRIPT);
-/// For operators.
+/// An admin command.
 pub(super) const ADMIN: Flags = ANYTIME.and(Flags::ADMIN);
-/// For operators, and found in the log afterwards.
+/// An audited admin command.
 pub(super) const CHANGE: Flags = ADMIN.and(Flags::AUDITED);
-/// For everybody.
+/// A non-admin command.
 pub(super) const FAST: Flags = ANYTIME.and(Flags::FAST);
-/// Before a password is given, too.
+/// Allowed before authentication.
 pub(super) const OPEN: Flags = FAST.and(Flags::NO_AUTH);
-/// While a connection of RESP2 is subscribed, too.
+/// Allowed on a subscribed RESP2 connection.
 pub(super) const PUBSUB: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::WHILE_SUBSCRIBED);
 
 impl Row {
-    /// A command. `arity` as in `COMMAND`: how many arguments with the name, or the least of them, negated.
+    /// Creates a row. `arity` is as in `COMMAND`: the argument count including the name, negated if
+    /// it is a minimum.
     pub(super) const fn new(
         name: &'static str,
         arity: i16,
@@ -49,29 +50,29 @@ impl Row {
         Row { command, run, below: &[] }
     }
 
-    /// The same, and it is about channels.
+    /// Declares the channels that the command accesses.
     pub(super) const fn reaching(self, reach: Reach) -> Row {
         Row { command: Command { reach, ..self.command }, ..self }
     }
 
-    /// The same, with arguments that are in no log.
+    /// Declares arguments to redact from logs.
     pub(super) const fn hiding(self, secrets: Secrets) -> Row {
         Row { command: Command { secrets, ..self.command }, ..self }
     }
 
-    /// The same with subcommands.
+    /// Adds subcommands.
     pub(super) const fn above(self, below: &'static [Row]) -> Row {
         Row { below, ..self }
     }
 }
 
-/// All rows, found by name.
+/// The command registry and its handlers.
 pub(super) struct Table {
     pub(super) registry: Registry,
     handlers: Vec<Handler>,
 }
 
-/// There is one: rows live as long as the process.
+/// The global command table.
 pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let with_below = |row: &'static Row| -> &'static Command {
         if row.below.is_empty() {

@@ -1,4 +1,4 @@
-//! Golden replies: the shapes that clients of Redis's sentinels parse.
+//! Golden tests of the reply formats that Redis Sentinel clients parse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
     }
 }
 
-/// A master on 6379, a replica on 6380, three sentinels, the second of which is silent.
+/// A master on 6379, a replica on 6380, and three sentinels, of which the second is unreachable.
 fn view() -> SentinelView {
     let shard = Shard {
         id: ShardId(1),
@@ -178,7 +178,7 @@ impl Client {
         Client { server: server(None), session, view: view(), then: Then::Nothing }
     }
 
-    /// The reply as it goes over the wire, one line per line.
+    /// Runs a command and returns the raw reply, line by line.
     fn says(&mut self, command: &str) -> String {
         let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
         let mut reply = Reply::new(Vec::new(), self.session.protocol);

@@ -1,4 +1,4 @@
-//! Users: who a connection is, and what it may do. The rules are those of the `acl` crate.
+//! Authentication and permissions, using the rules of the `acl` crate.
 
 use slotward_acl::{Asked, DEFAULT, Defaults, Denied, User, Users, valid_name};
 use slotward_commands::{CATEGORIES, CommandId, Secrets, category};
@@ -11,9 +11,9 @@ use super::table::{ADMIN, CHANGE, FAST, Row, TABLE};
 
 /// `ACL` and its subcommands.
 pub(super) static ACL: &[Row] = &[
-    Row::new("cat", -2, FAST, ("6.0.0", "Lists categories, or the commands of one."), cat),
+    Row::new("cat", -2, FAST, ("6.0.0", "Lists categories, or a category's commands."), cat),
     Row::new("deluser", -3, CHANGE, ("6.0.0", "Removes users."), deluser),
-    Row::new("list", 2, ADMIN, ("6.0.0", "Describes the users as files do."), |call| {
+    Row::new("list", 2, ADMIN, ("6.0.0", "Lists each user with its rules."), |call| {
         let users = call.server.users();
         call.reply.array(users.iter().len());
         users.iter().for_each(|(name, user)| call.reply.bulk(&user.line(name)));
@@ -21,19 +21,19 @@ pub(super) static ACL: &[Row] = &[
     }),
     Row::new("setuser", -3, CHANGE, ("6.0.0", "Creates or changes a user."), setuser)
         .hiding(Secrets::Rules(2)),
-    Row::new("users", 2, ADMIN, ("6.0.0", "Names the users."), |call| {
+    Row::new("users", 2, ADMIN, ("6.0.0", "Lists the usernames."), |call| {
         let users = call.server.users();
         call.reply.array(users.iter().len());
         users.iter().for_each(|(name, _)| call.reply.bulk(name));
         Ok(())
     }),
-    Row::new("whoami", 2, FAST, ("6.0.0", "Names the connection's user."), |call| {
+    Row::new("whoami", 2, FAST, ("6.0.0", "Returns the connection's user."), |call| {
         call.reply.bulk_or_null(call.session.user.as_deref());
         Ok(())
     }),
 ];
 
-/// The users of the settings; the default one has the password `requirepass`.
+/// Builds the users from the settings. `requirepass` is the default user's password.
 pub(super) fn of(settings: &Settings) -> Result<Users, String> {
     let registry = &TABLE.registry;
     let mut default = User::unlimited(registry);
@@ -50,13 +50,13 @@ pub(super) fn of(settings: &Settings) -> Result<Users, String> {
     Users::read(registry, Defaults::default(), default, users).map_err(|error| error.to_string())
 }
 
-/// Whether these settings keep clients without a password out.
+/// Whether these settings require clients to authenticate.
 pub(crate) fn requires_login(settings: &Settings) -> bool {
     let is_open = |user: &User| user.is_enabled() && user.takes_any_password();
     of(settings).is_ok_and(|users| !users.get(DEFAULT).is_some_and(is_open))
 }
 
-/// Who a connection is that has given no password.
+/// Returns the user of a new connection: the default user, if it needs no password.
 pub(super) fn newcomer(server: &Server) -> Option<Box<[u8]>> {
     let users = server.users();
     let default = users.get(DEFAULT)?;
@@ -98,7 +98,7 @@ pub(super) fn auth(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-/// Makes the connection this user's.
+/// Authenticates the connection as this user.
 pub(super) fn log_in(
     server: &Server,
     session: &mut Session,

@@ -1,4 +1,5 @@
-//! What can be said about groups that are watched as Redis's sentinels do it, and to other sentinels.
+//! `SENTINEL` subcommands for groups monitored with the Redis Sentinel protocol, and for peer
+//! sentinels.
 
 use slotward_acl::{DEFAULT, Defaults};
 use slotward_config::{SentinelLines, bytes_of, text_of};
@@ -14,7 +15,7 @@ use crate::config::{is_executable, timing};
 use crate::control::{SentinelView, now};
 use crate::watched::State;
 
-/// The names of the groups, as far as they are none of the log's.
+/// Returns the names of the groups that Raft does not manage.
 pub(super) fn names(call: &Call<'_>) -> Vec<String> {
     let topology = &call.view.topology;
     let names: Vec<String> =
@@ -30,7 +31,7 @@ pub(super) fn named(call: &Call<'_>) -> Result<String, String> {
         .ok_or_else(|| "ERR No such master with that name".to_owned())
 }
 
-/// Servers with their addresses as this client reaches them.
+/// Applies the client's host override to a server's fields.
 pub(super) fn seen(call: &Call<'_>, mut fields: Fields) -> Fields {
     if let Some(host) = &call.session.viewpoint.host {
         for (name, value) in &mut fields {
@@ -42,7 +43,7 @@ pub(super) fn seen(call: &Call<'_>, mut fields: Fields) -> Fields {
     fields
 }
 
-/// `SENTINEL FAILOVER` of such a group.
+/// `SENTINEL FAILOVER` for a watched group.
 pub(super) fn failover(call: &mut Call<'_>, name: &str) -> Handled {
     let begun = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
     begun.map_err(|refused| match refused {
@@ -54,7 +55,7 @@ pub(super) fn failover(call: &mut Call<'_>, name: &str) -> Handled {
     Ok(())
 }
 
-/// `SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch runid`, said by other sentinels.
+/// `SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch runid`, sent by other sentinels.
 pub(super) fn is_master_down(call: &mut Call<'_>) -> Handled {
     let host = text(&call.args[2]).unwrap_or_default();
     let port = text(&call.args[3]).and_then(|text| text.parse().ok());
@@ -62,7 +63,7 @@ pub(super) fn is_master_down(call: &mut Call<'_>) -> Handled {
     let (Some(port), Some(epoch)) = (port, epoch) else {
         return Err("ERR value is not an integer or out of range".into());
     };
-    // `*` asks for no vote.
+    // `*` means that no vote is requested.
     let candidate = text(&call.args[5]).and_then(|id| id.parse().ok());
     let master = Address::new(host, port);
     let Verdict { is_down, vote } =
@@ -85,7 +86,7 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Handled {
         return Err("ERR Duplicate master name.".into());
     }
     let watched = &call.server.watched;
-    // Another sentinel may have been told to remove it: here it still stands in the settings.
+    // It may have been removed through another sentinel, and still be in our settings.
     let is_released = call.view.topology.unmanaged.released.contains_key(name);
     if is_released {
         watched.hand_over(name);
@@ -106,7 +107,7 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Handled {
     save(call)
 }
 
-/// `SENTINEL REMOVE name`. What the log has, it lets go of; the command is answered then.
+/// `SENTINEL REMOVE name`. A Raft-managed group is released before the reply is sent.
 pub(super) fn remove(call: &mut Call<'_>) -> Handled {
     let name = text(&call.args[2]).unwrap_or_default();
     let topology = &call.view.topology;
@@ -131,7 +132,7 @@ pub(super) fn remove(call: &mut Call<'_>) -> Handled {
     save(call)
 }
 
-/// Whether a master that is down will have a successor in a moment.
+/// Whether the master is down and a replica is about to be promoted.
 fn has_heir(view: &SentinelView, shard: &Shard) -> bool {
     let is_down = |node: &NodeId| view.nodes.get(node).is_some_and(|status| status.sdown);
     let is_fit = |run: &Member| {
@@ -152,30 +153,31 @@ fn forget(server: &Server, name: &str) {
     });
 }
 
-/// Has the log let go of a group. Its nodes hear of that from any sentinel.
+/// Releases a group from Raft management. Its nodes learn of it from any sentinel.
 pub(super) async fn release(server: &Server, group: &str, epoch: Epoch) -> Result<(), String> {
     server.control.propose(Entry::Release { group: group.to_owned(), epoch }).await?;
     forget(server, group);
-    // The log remembers it, whatever the file says.
+    // The release is committed even if the config file cannot be updated.
     if let Err(error) = write(server) {
-        tracing::warn!("{group} was released, and stands in the settings' file: {error}");
+        tracing::warn!("{group} was released, but remains in the config file: {error}");
     }
     Ok(())
 }
 
-/// The group may be taken over again.
+/// Makes a released group eligible for adoption again.
 pub(super) async fn forget_release(server: &Server, group: String) {
-    // A claim that is given up leaves it as if it had never been in the log.
+    // An abandoned claim resets the group to its never-adopted state.
     let claim = Entry::Claim { group: group.clone() };
     for entry in [claim, Entry::Release { group, epoch: Epoch::default() }] {
         if let Err(error) = server.control.propose(entry).await {
-            tracing::warn!("the log still holds the group for released: {error}");
+            tracing::warn!("cannot clear the group's released state: {error}");
             return;
         }
     }
 }
 
-/// Writes the settings to their file, and answers: `SENTINEL FLUSHCONFIG`, and the end of every change.
+/// Rewrites the config file and replies. Implements `SENTINEL FLUSHCONFIG`, and runs after every
+/// change.
 pub(super) fn save(call: &mut Call<'_>) -> Handled {
     write(call.server)?;
     call.reply.ok();
@@ -202,15 +204,15 @@ fn write(server: &Server) -> Result<(), String> {
     let changed = changed.map_err(|error| error.to_string())?;
     if !changed.is_empty() {
         return Err(format!(
-            "ERR Failed to save config file: it was written, but for the users '{}': a file that it includes \
-             names them. Change them there",
+            "ERR Failed to save config file: saved except for the users '{}', which an included \
+             file defines. Change them there",
             changed.join("', '")
         ));
     }
     Ok(())
 }
 
-/// `SENTINEL SET name option value [option value …]`. The options are called as in `sentinel.conf`.
+/// `SENTINEL SET name option value [option value …]`, with the option names of `sentinel.conf`.
 pub(super) fn set(call: &mut Call<'_>) -> Handled {
     let name = text(&call.args[2]).unwrap_or_default();
     let words: Vec<String> = call.args.from(3).iter().map(text_of).collect();
@@ -226,7 +228,7 @@ pub(super) fn set(call: &mut Call<'_>) -> Handled {
             let values: Vec<&str> =
                 words.by_ref().take(if option == "rename-command" { 2 } else { 1 }).collect();
             match (option.as_str(), &values[..]) {
-                // The file says it only where an operator wrote that.
+                // Update the config file only if it explicitly disables adoption.
                 ("adopt", [wish @ ("yes" | "no")]) => {
                     state.keep_out(name, *wish == "no");
                     if *wish == "yes" && lines.monitor(name).is_some_and(|known| !known.adopt) {
@@ -238,13 +240,13 @@ pub(super) fn set(call: &mut Call<'_>) -> Handled {
             is_login |= option.starts_with("auth-");
             said.push(format!("{option} {}", if is_login { "*" } else { values[0] }));
         }
-        let monitor = lines.monitor(name).expect("it was there before").clone();
+        let monitor = lines.monitor(name).expect("the monitor exists").clone();
         state.config.set_sentinel(lines);
         state.monitor.set(name, state.defaults.settings_of(&monitor));
         if is_login {
             state.monitor.reconnect(name);
         }
-        // Slotward nodes have one time for all.
+        // All Slotward nodes share one `down-after`.
         let monitors = &state.config.settings().sentinel.monitors;
         let down_after = monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
         let is_timed = said.iter().any(|change| change.starts_with("down-after"));
@@ -320,7 +322,7 @@ fn with_option(
 
 type ReadSetting = fn(&SentinelLines) -> String;
 
-/// What `SENTINEL CONFIG` knows beside the level of the log: names, and how they are read.
+/// The `SENTINEL CONFIG` settings other than `loglevel`, with their getters.
 const SETTINGS: &[(&str, ReadSetting)] = &[
     ("resolve-hostnames", |lines| yes_no(lines.resolve_hostnames)),
     ("announce-hostnames", |lines| yes_no(lines.announce_hostnames)),
@@ -343,7 +345,7 @@ pub(super) fn config(call: &mut Call<'_>) -> Handled {
             config_get(call)
         }
         b"set" => config_set(call),
-        _ => Err("ERR Only GET and SET are known by SENTINEL CONFIG".into()),
+        _ => Err("ERR SENTINEL CONFIG supports only GET and SET".into()),
     }
 }
 
@@ -484,7 +486,7 @@ pub(super) fn pending_scripts(call: &mut Call<'_>) -> Handled {
 
 type Time = fn(&mut State) -> &mut Millis;
 
-/// The times that `SENTINEL DEBUG` shows and changes.
+/// The timers that `SENTINEL DEBUG` gets and sets.
 const TIMES: &[(&str, Time)] = &[
     ("info-period", |state| &mut state.monitor.periods().info),
     ("ping-period", |state| &mut state.monitor.periods().ping),
@@ -543,7 +545,7 @@ pub(super) fn info_lines(call: &Call<'_>) -> Vec<String> {
         .with(|state| names.iter().filter_map(|name| state.monitor.info_line(name)).collect())
 }
 
-/// For how long nothing that was measured is believed; never, as a rule.
+/// Returns the time since TILT mode was triggered, if it is active.
 pub(super) fn tilted(call: &Call<'_>) -> Option<Millis> {
     call.server.watched.with(|state| state.monitor.tilted(now()))
 }

@@ -1,4 +1,4 @@
-//! Commands that the sentinel gives itself, to tell by HTTP what it tells its clients; and who may read that.
+//! Runs commands in-process for the HTTP endpoints, and authorizes HTTP requests.
 
 use slotward_acl::{Asked, DEFAULT};
 use slotward_commands::Found;
@@ -12,11 +12,11 @@ use super::table::TABLE;
 use super::users;
 use crate::control::SentinelView;
 
-/// What a client who may do everything gets for these words.
+/// Runs a command with full permissions and returns its reply.
 pub(crate) fn ask(server: &Server, view: &SentinelView, words: &[&str]) -> Value {
     let args: OwnedArgs = words.iter().map(|word| word.as_bytes()).collect();
     let Found::Command(id) = TABLE.registry.find(args.as_args()) else {
-        return Value::Error("ERR there is no such command".to_owned());
+        return Value::Error("ERR unknown command".to_owned());
     };
     let mut session = Session::default();
     let mut reply = Reply::new(Vec::new(), session.protocol);
@@ -36,8 +36,8 @@ pub(crate) fn ask(server: &Server, view: &SentinelView, words: &[&str]) -> Value
     decoded.expect("a handler writes a whole reply").0
 }
 
-/// Whether somebody may read what `INFO` tells: who says nothing, or nothing that is right, is a client without a
-/// password.
+/// Checks that the request may run `INFO`. Missing or invalid credentials are treated as an
+/// unauthenticated client.
 pub(crate) fn admit(server: &Server, told: Option<&Credentials>) -> Result<(), Refusal> {
     let known = |told: &Credentials| {
         let name = if told.user.is_empty() { DEFAULT } else { &told.user };

@@ -1,8 +1,8 @@
-//! What is on disk about watched groups.
+//! Persistence of watched groups.
 //!
-//! `watched` in `dir` holds what the sentinel has learned: epochs, votes, who is master, who else is there. The
-//! file of the settings is written only when a command has changed what it says, so several sentinels may start
-//! from one file, or from one that cannot be written.
+//! The file `watched` in `dir` holds the runtime state: epochs, votes, masters, replicas and peers.
+//! The config file is rewritten only when a command changes it, so several sentinels can share one,
+//! and it can be read-only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,33 +19,35 @@ use slotward_redis_sentinel::{Address, Memory, Monitor};
 use crate::disk;
 
 const MEMORY_FILE: &str = "watched";
-/// The file of the settings as `redis-sentinel` can read it.
+/// A copy of the config file that `redis-sentinel` can read.
 pub(crate) const FOR_REDIS: &str = "redis-sentinel.conf";
 const MAGIC: [u8; 4] = *b"SWwd";
-/// What clients of a sentinel can change.
+/// The directives that clients can change.
 const CHANGEABLE: &[&str] = &["sentinel", "loglevel", "user"];
 
-/// Why the settings are not in their file.
+/// An error rewriting the config file.
 #[derive(Debug, thiserror::Error)]
 #[error("ERR Failed to save config file: {0}")]
 pub(crate) struct SaveError(#[from] io::Error);
 
-/// Where things are written.
+/// Writes the state file and the config file.
 pub(super) struct Files {
     dir: PathBuf,
     config: Option<PathBuf>,
     last: Vec<u8>,
 }
 
-/// What a former process has left.
+/// The contents of the state file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Kept {
     pub(super) memory: Memory,
-    /// Where the settings had each master: if they say something else by now, an operator knows better.
+    /// Each master's configured address. If an operator has changed it since, the configuration
+    /// wins.
     pub(super) told: BTreeMap<String, Address>,
-    /// All lines about sentinels, if no file of settings has them.
+    /// The `sentinel` directives, if there is no config file.
     pub(super) lines: Option<Vec<Vec<String>>>,
-    /// Groups that clients keep out of the sentinels' log. Not in the file, which sentinels of Redis may read next.
+    /// Groups that clients have excluded from adoption. Not in the config file, which Redis
+    /// Sentinel may read later.
     #[serde(default)]
     pub(super) kept_out: BTreeSet<String>,
 }
@@ -59,7 +61,7 @@ impl Files {
         Ok((Files { dir, config, last: Vec::new() }, kept))
     }
 
-    /// Keeps what has been learned, if it is new.
+    /// Writes the state file if its contents have changed.
     pub(super) fn remember(
         &mut self,
         memory: &Memory,
@@ -84,14 +86,14 @@ impl Files {
         Ok(())
     }
 
-    /// The users that files name which that of the settings includes, each as the words of its line.
+    /// Returns the users defined in included config files, each as its directive's arguments.
     pub(super) fn included_users(&self, config: &Config) -> Lines {
-        // If it cannot be read, it cannot be written either, which is said then.
+        // A read error is reported later, by the rewrite.
         let bytes = self.config.as_ref().and_then(|path| fs::read(path).ok());
         bytes.map_or_else(Lines::default, |bytes| included_users(&text_of(&bytes), config))
     }
 
-    /// Writes the settings as they are, with the masters where they are by now.
+    /// Rewrites the config file with the current settings and master addresses.
     pub(super) fn save(&self, config: &mut Config, monitor: &Monitor) -> Result<(), SaveError> {
         let mut lines = config.settings().sentinel.clone();
         for (name, group) in monitor.memory().groups {
@@ -110,12 +112,12 @@ impl Files {
             slotward_system::make_private(path);
         }
         slotward_system::replace(path, &bytes_of(&written))?;
-        // The way back: a sentinel of Redis stops at settings that only we have.
+        // For migrating back: Redis Sentinel rejects Slotward-only settings.
         disk::replace(&self.dir, FOR_REDIS, &bytes_of(&for_redis(&written)))?;
         let changed = included_masters_changed(&text, config);
         if !changed.is_empty() {
             return Err(io::Error::other(format!(
-                "it was written, but for '{}': a file that it includes names this master. Change it there",
+                "saved except for the master '{}', which an included file defines. Change it there",
                 changed.join("', '")
             ))
             .into());

@@ -15,7 +15,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::Watched;
 use crate::link;
 
-/// Who we are to the other end.
+/// The credentials for a connection.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Login {
     user: Vec<u8>,
@@ -31,7 +31,7 @@ impl Login {
                 Some(monitor) => (&monitor.user, &monitor.password),
                 None => return Login::default(),
             },
-            // Sentinels with one password need not be told it twice.
+            // Default to `requirepass`, for sentinels that share a password.
             To::Sentinel(_) if lines.password.is_empty() => (&lines.user, &settings.requirepass),
             To::Sentinel(_) => (&lines.user, &lines.password),
         };
@@ -39,7 +39,7 @@ impl Login {
     }
 }
 
-/// Connects, and carries what the monitor asks and the other end answers until either has enough.
+/// Connects, then relays the monitor's requests and their replies until either side closes.
 pub(super) async fn talk(
     watched: &Watched,
     id: LinkId,
@@ -75,7 +75,7 @@ pub(super) async fn talk(
                     }
                 } else {
                     let question = questions.pop_front();
-                    let question = question.ok_or_else(|| io::Error::other("an answer to nothing"))?;
+                    let question = question.ok_or_else(|| io::Error::other("unexpected reply"))?;
                     watched.step(Event::Replied(id, question, value));
                 }
             }
@@ -83,7 +83,8 @@ pub(super) async fn talk(
     }
 }
 
-/// Logs in. What counts is whether commands are taken then: a server without a password refuses ours, and serves.
+/// Authenticates. Success is judged by `PING`, since a server without a password rejects `AUTH` but
+/// still serves commands.
 async fn enter(
     link: &mut RespClient<Wire>,
     Login { user, password }: &Login,

@@ -1,8 +1,8 @@
 //! Groups of servers that are no Slotward nodes, or are not to belong to the sentinels' log: the shell
 //! around [`slotward_redis_sentinel::Monitor`].
 //!
-//! Clients' tasks, connections and the clock all call [`Watched::with`], which performs what follows
-//! before anybody else may call: so a vote is on disk before the answer leaves.
+//! Client tasks, connections and the timer all go through [`Watched::with`], which executes the
+//! effects before releasing its lock. A vote is therefore durable before its reply is sent.
 
 mod files;
 mod link;
@@ -35,23 +35,23 @@ pub(crate) use settings::Defaults;
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// What it takes to watch.
+/// The parameters of [`Watched::start`].
 pub(crate) struct Start {
     pub(crate) config: Config,
-    /// The file of the settings, if they came from one.
+    /// The config file, if any.
     pub(crate) file: Option<PathBuf>,
     pub(crate) dir: PathBuf,
     pub(crate) id: NodeId,
-    /// The port that others are told.
+    /// The announced port.
     pub(crate) port: u16,
-    /// How servers and other sentinels are spoken to, if that is over TLS.
+    /// The TLS configuration for servers and other sentinels, if they use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) control: Control,
     pub(crate) failure: Failure,
     pub(crate) handle: Handle,
 }
 
-/// Watches. Clones are the same.
+/// A cloneable handle to the monitor.
 #[derive(Clone)]
 pub(crate) struct Watched(Arc<Shared>);
 
@@ -62,27 +62,27 @@ struct Shared {
     failure: Failure,
     handle: Handle,
     scripts: Scripts,
-    /// Notified when there is something to watch.
+    /// Notified when a group is added.
     begun: Notify,
 }
 
-/// What [`Watched::with`] gives access to.
+/// The state guarded by [`Watched::with`].
 pub(crate) struct State {
     pub(crate) monitor: Monitor,
-    /// The settings, in which [`SentinelLines`] say what is watched and how.
+    /// The settings. Their [`SentinelLines`] configure the monitored groups.
     pub(crate) config: Config,
-    /// What groups get that say nothing about it.
+    /// Defaults for per-group settings.
     pub(crate) defaults: Defaults,
-    /// Groups that clients keep out of the sentinels' log.
+    /// Groups that clients have excluded from adoption.
     kept_out: BTreeSet<String>,
-    /// The port that others are told, unless the settings say another.
+    /// The default announced port.
     port: u16,
     files: Files,
     links: BTreeMap<LinkId, mpsc::UnboundedSender<(Question, Vec<String>)>>,
 }
 
 impl Watched {
-    /// Takes up the groups that were watched so before, and those that are never to be adopted.
+    /// Starts monitoring the groups in the state file and those excluded from adoption.
     pub(crate) fn start(start: Start) -> std::io::Result<Watched> {
         let Start { mut config, file, dir, id, port, tls, control, failure, handle } = start;
         let (files, kept) = Files::open(dir, file)?;
@@ -114,7 +114,7 @@ impl Watched {
             let known = known.filter(|_| kept.told.get(&monitor.name) == Some(&told)).cloned();
             if known.is_some() || !watched.adopts(&monitor.name) {
                 watched.watch(&monitor.name, known);
-                // Until it is known that the log has not taken it over meanwhile.
+                // Hold until we know that the Raft group has not adopted it in the meantime.
                 watched.hold(&monitor.name, true);
             }
         }
@@ -122,7 +122,7 @@ impl Watched {
         Ok(watched)
     }
 
-    /// Looks and acts, alone: whatever the monitor wants done is done when this returns.
+    /// Runs `call` under the lock, and executes the monitor's effects before returning.
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = call(&mut state);
@@ -136,12 +136,12 @@ impl Watched {
         self.0.state.lock().expect("no holder of this lock panics")
     }
 
-    /// Tells the monitor what has happened.
+    /// Feeds an event to the monitor.
     fn step(&self, event: Event) {
         self.with(|state| state.monitor.step(now(), event));
     }
 
-    /// Watches a group of the settings from now on, of which so much is known.
+    /// Starts monitoring a configured group, from its `known` state if any.
     pub(crate) fn watch(&self, name: &str, known: Option<GroupMemory>) {
         self.with(|state| {
             let lines = &state.config.settings().sentinel;
@@ -156,7 +156,7 @@ impl Watched {
         self.0.begun.notify_one();
     }
 
-    /// Watches a group of the settings whose master has been found there, if it is not watched yet.
+    /// Starts monitoring a configured group with this master, unless it is already monitored.
     pub(crate) fn watch_at(&self, name: &str, master: Address) {
         let known = {
             let state = self.lock();
@@ -166,7 +166,7 @@ impl Watched {
         self.watch(name, known.map(|known| GroupMemory { master, ..known }));
     }
 
-    /// The groups that the log takes over if their servers are Slotward nodes.
+    /// Returns the groups to adopt if their servers are Slotward nodes.
     pub(crate) fn to_adopt(&self) -> Vec<crate::config::Monitor> {
         let state = self.lock();
         let monitors = state.config.settings().sentinel.monitors.iter();
@@ -174,12 +174,12 @@ impl Watched {
         to_adopt.map(|monitor| crate::config::Monitor::of(monitor, self.0.tls.clone())).collect()
     }
 
-    /// Whether that is to be done with this one.
+    /// Whether adoption is enabled for this group.
     pub(crate) fn adopts(&self, name: &str) -> bool {
         self.lock().adopts(name)
     }
 
-    /// Has a group that the log may take over only looked at, or not only.
+    /// Suspends or resumes failover for an adoptable group.
     pub(crate) fn hold(&self, name: &str, held: bool) {
         self.with(|state| {
             if state.adopts(name) {
@@ -188,12 +188,12 @@ impl Watched {
         });
     }
 
-    /// The log decides about a group, or did last: it is not watched here any more.
+    /// Stops monitoring a group that Raft manages or has released.
     pub(crate) fn hand_over(&self, name: &str) {
         self.with(|state| state.adopts(name) && state.monitor.hand_over(name));
     }
 
-    /// What a watched group is made of.
+    /// Returns a snapshot of a watched group.
     pub(crate) fn survey(&self, name: &str) -> Option<Survey> {
         self.lock().monitor.survey(now(), name)
     }
@@ -213,7 +213,7 @@ impl Watched {
         }
     }
 
-    /// Jobs of the scripts, running and waiting.
+    /// Returns the running and queued scripts.
     pub(crate) fn jobs(&self) -> Vec<Job> {
         self.0.scripts.jobs()
     }
@@ -222,7 +222,7 @@ impl Watched {
         match effect {
             Effect::Remember => {
                 if let Err(error) = state.remember() {
-                    self.0.failure.report(format!("what was voted cannot be kept: {error}"));
+                    self.0.failure.report(format!("cannot persist the monitor's state: {error}"));
                 }
             }
             Effect::Connect(id, to) => {
@@ -237,7 +237,7 @@ impl Watched {
                     };
                     let talk = link::talk(&watched, id, address, listens, (tls, login), inbox);
                     if let Err(error) = talk.await {
-                        tracing::debug!("the connection to {address} ends: {error}");
+                        tracing::debug!("the connection to {address} failed: {error}");
                     }
                     watched.with(|state| {
                         state.links.remove(&id);
@@ -248,7 +248,7 @@ impl Watched {
             Effect::Disconnect(id) => drop(state.links.remove(&id)),
             Effect::Ask { link, question, words } => {
                 if let Some(requests) = state.links.get(&link) {
-                    // If its task has ended, the monitor is about to be told.
+                    // If the task has ended, the monitor is about to get `Event::Closed`.
                     let _ = requests.send((question, words));
                 }
             }
@@ -269,7 +269,7 @@ impl Watched {
                 let words = words.into_iter().map(str::to_owned).collect();
                 self.0.scripts.run(&monitor.reconfig_script, words);
             }
-            // As if the machine had lost its power.
+            // Simulate a power failure.
             Effect::Crash => std::process::abort(),
         }
     }
@@ -281,7 +281,7 @@ impl State {
         monitor.is_some_and(|monitor| monitor.adopt) && !self.kept_out.contains(name)
     }
 
-    /// A client says whether the log is to take a group over when it can. Written down with the next change.
+    /// Disables or enables adoption of a group. Persisted with the next state change.
     pub(crate) fn keep_out(&mut self, name: &str, is_out: bool) {
         if is_out {
             self.kept_out.insert(name.to_owned());
@@ -291,7 +291,7 @@ impl State {
         }
     }
 
-    /// Has others told what the settings say of this sentinel.
+    /// Applies the announce settings to the monitor.
     pub(crate) fn announce(&mut self) {
         let lines = &self.config.settings().sentinel;
         let me = Myself {
@@ -303,18 +303,18 @@ impl State {
         self.monitor.set_me(me);
     }
 
-    /// Writes what must outlast the process.
+    /// Writes the state file.
     fn remember(&mut self) -> std::io::Result<()> {
         let lines = &self.config.settings().sentinel;
         self.files.remember(&self.monitor.memory(), lines, &self.kept_out)
     }
 
-    /// The users that files name which that of the settings includes.
+    /// Returns the users defined in included config files.
     pub(crate) fn included_users(&self) -> slotward_config::Lines {
         self.files.included_users(&self.config)
     }
 
-    /// Writes the settings into their file.
+    /// Rewrites the config file.
     pub(crate) fn save(&mut self) -> Result<(), SaveError> {
         self.files.save(&mut self.config, &self.monitor)?;
         self.remember().map_err(SaveError::from)

@@ -1,4 +1,4 @@
-//! Programs of operators that are called when something happens.
+//! Runs notification and client reconfiguration scripts.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -7,37 +7,37 @@ use std::time::{Duration, Instant};
 const RUNNING_MAX: usize = 16;
 const JOBS_MAX: usize = 256;
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
-/// Before a second try; doubles each time.
+/// Initial retry delay. Doubles each time.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 const RETRIES_MAX: u32 = 10;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// A call, running or waiting.
+/// A running or queued script invocation.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     /// The program and its arguments.
     pub(crate) words: Vec<String>,
-    /// The process, while there is one.
+    /// The process id, while running.
     pub(crate) process: Option<u32>,
-    /// When it began, or may begin.
+    /// The start time, actual or scheduled.
     pub(crate) at: Instant,
-    /// How often it has been tried again.
+    /// Number of retries so far.
     pub(crate) retries: u32,
 }
 
-/// The calls, in order. Clones are the same.
+/// The script queue. Shared by clones.
 #[derive(Clone, Default)]
 pub(super) struct Scripts(Arc<Mutex<Queue>>);
 
 #[derive(Default)]
 struct Queue {
     jobs: Vec<(Job, Option<Child>)>,
-    /// Whether a thread looks after them.
+    /// Whether the runner thread is active.
     tended: bool,
 }
 
 impl Scripts {
-    /// Calls a program, soon; an empty name is none.
+    /// Queues a script. An empty name is ignored.
     pub(super) fn run(&self, program: &str, arguments: Vec<String>) {
         if program.is_empty() {
             return;
@@ -46,7 +46,7 @@ impl Scripts {
         words.extend(arguments);
         let mut queue = self.0.lock().expect("no holder of this lock panics");
         if queue.jobs.len() >= JOBS_MAX {
-            tracing::warn!("{program} is not called: too many calls wait already");
+            tracing::warn!("{program} was skipped: the script queue is full");
             return;
         }
         queue.jobs.push((Job { words, process: None, at: Instant::now(), retries: 0 }, None));
@@ -56,7 +56,7 @@ impl Scripts {
             queue.tended = match thread.spawn(move || scripts.tend()) {
                 Ok(_) => true,
                 Err(error) => {
-                    tracing::warn!("no thread for {program}: {error}");
+                    tracing::warn!("cannot start a thread for {program}: {error}");
                     false
                 }
             };
@@ -68,7 +68,7 @@ impl Scripts {
         queue.jobs.iter().map(|(job, _)| job.clone()).collect()
     }
 
-    /// Starts and ends processes until there are no jobs.
+    /// Spawns and reaps processes until the queue is empty.
     fn tend(self) {
         loop {
             {
@@ -98,20 +98,20 @@ fn start(job: &mut Job, child: &mut Option<Child>) {
     match command.spawn() {
         Ok(started) => (job.process, *child) = (Some(started.id()), Some(started)),
         Err(error) => {
-            tracing::warn!("{} cannot be called: {error}", job.words[0]);
+            tracing::warn!("cannot run {}: {error}", job.words[0]);
             retry(job);
         }
     }
 }
 
-/// Whether nothing is left to do for a job whose process was started.
+/// Polls a started job. Returns whether it has finished and needs no retry.
 fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
     let Some(process) = child else { return true };
     let status = match process.try_wait() {
         Ok(None) if job.at.elapsed() < RUN_TIME_MAX => return false,
         Ok(None) => {
-            tracing::warn!("{} has run for too long and is ended", job.words[0]);
-            // It may have ended by itself in this moment.
+            tracing::warn!("{} timed out; killing it", job.words[0]);
+            // It may have just exited.
             let _ = process.kill();
             let _ = process.wait();
             None
@@ -120,7 +120,7 @@ fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
         Err(_) => None,
     };
     *child = None;
-    // 1 asks for another try, and so does a death; more than that is a failure for good.
+    // Retry on exit code 1 or a signal. Higher exit codes are permanent failures.
     match status {
         Some(0) => true,
         None | Some(1) if job.retries < RETRIES_MAX => {

@@ -1,10 +1,10 @@
-//! From what the settings say about a group to how it is watched.
+//! Converts a group's configuration to the monitor's settings and state.
 
 use slotward_config::Monitor;
 use slotward_redis_sentinel::{Address, GroupMemory, Settings};
 use slotward_types::{Millis, NodeId};
 
-/// What Redis's sentinels do where nothing is told.
+/// Redis Sentinel's defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Defaults {
     pub(crate) down_after: Millis,
@@ -18,7 +18,7 @@ impl Default for Defaults {
 }
 
 impl Defaults {
-    /// How a group is watched.
+    /// Returns a group's settings with the defaults applied.
     pub(crate) fn settings_of(&self, monitor: &Monitor) -> Settings {
         Settings {
             quorum: monitor.quorum,
@@ -31,7 +31,7 @@ impl Defaults {
     }
 }
 
-/// What a sentinel of Redis has noted of a group in the file.
+/// Returns the group state that Redis Sentinel saved in the config file.
 pub(super) fn memory_of(monitor: &Monitor, me: NodeId) -> GroupMemory {
     let address = |(host, port): &(String, u16)| Address::new(host, *port);
     let sentinel =
@@ -39,7 +39,8 @@ pub(super) fn memory_of(monitor: &Monitor, me: NodeId) -> GroupMemory {
     GroupMemory {
         master: Address::new(&monitor.host, monitor.port),
         config_epoch: monitor.config_epoch,
-        // For whom it voted is not noted: for nobody else, at least.
+        // The file does not record the candidate. Assume a vote for ourselves, so that no other
+        // candidate gets one.
         vote: (monitor.leader_epoch > 0).then_some((me, monitor.leader_epoch)),
         replicas: monitor.replicas.iter().map(address).collect(),
         sentinels: monitor.sentinels.iter().map(sentinel).collect(),

@@ -1,4 +1,4 @@
-//! The node's part in the cluster: what the sentinels decide, and slots that move.
+//! The node's cluster support: the control plane, slot moves and fan-out queries.
 
 pub(crate) mod control;
 pub(crate) mod moves;

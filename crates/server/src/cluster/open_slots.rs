@@ -1,11 +1,11 @@
-//! Slots that are moved by hand, key by key: `CLUSTER SETSLOT`, `MIGRATE`, `ASK`, as `redis-cli` does it.
+//! Key-by-key slot migration with `CLUSTER SETSLOT`, `MIGRATE` and `ASK`, as used by `redis-cli`.
 //!
-//! The owner still serves what it has, and sends clients for the rest to the node that the slot goes to;
-//! that one serves those who say `ASKING`. The state is part of the topology, so it survives failovers and restarts.
-//! Without sentinels, or with some of version 0.2, it is known only here and forgotten when the node ends.
+//! The owner serves the keys it still has and redirects the rest to the target, which serves
+//! clients that send `ASKING`. The state is part of the topology, so it survives failovers and
+//! restarts. Without sentinels, or with version 0.2 sentinels, it is local and lost on restart.
 //!
-//! **Invariant:** a slot that leaves is not among those that are served without a question, so that no key
-//! is created here behind the back of who moves them.
+//! **Invariant:** a migrating slot is never served on the fast path, so no new key can be created
+//! here and missed by the migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -22,16 +22,16 @@ use crate::execution::execute::ExecutionContext;
 use crate::node::Node;
 use crate::platform::clock;
 
-/// Where a slot goes, or comes from.
+/// A slot's migration state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Open {
-    /// It leaves for this node.
+    /// Migrating to this node.
     Migrating(NodeId),
-    /// It comes from this node.
+    /// Importing from this node.
     Importing(NodeId),
 }
 
-/// The slots that are moved by hand.
+/// The migrating and importing slots.
 #[derive(Debug, Default)]
 pub(crate) struct OpenSlots {
     open: Mutex<BTreeMap<Slot, (Open, Origin)>>,
@@ -49,7 +49,7 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    /// To be called under the lock of the key's slot.
+    /// The caller must hold the lock of the key's slot.
     pub(crate) fn new(node: &Arc<Node>, db: DbIndex, name: &[u8]) -> InFlight {
         let key = (db, name.to_vec());
         node.open_slots.in_flight.lock().insert(key.clone());
@@ -80,12 +80,12 @@ impl OpenSlots {
         self.open.lock().get(&slot).map(|(open, _)| *open)
     }
 
-    /// Whether the slot is moved by hand.
+    /// Whether the slot is migrating or importing.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
         self.get(slot).is_some()
     }
 
-    /// Whether the slot is moved by hand, or is the last that has left in this way.
+    /// Whether the slot is migrating or importing, or was the last to migrate away.
     pub(crate) fn is_or_was_open(&self, slot: Slot) -> bool {
         self.is_open(slot) || *self.last_left.lock() == Some(slot)
     }
@@ -95,17 +95,17 @@ impl OpenSlots {
         *self.disowned.lock() = slots.clone();
     }
 
-    /// Whether an `ADDSLOTS` may take these slots from their owner. It may once.
+    /// Whether an `ADDSLOTS` may take these slots from their owner. Consumes the permission.
     pub(crate) fn take_disowned(&self, slots: &SlotRanges) -> bool {
         !slots.is_empty() && std::mem::take(&mut *self.disowned.lock()).includes(slots)
     }
 
-    /// Whether no slot is moved by hand.
+    /// Whether no slot is migrating or importing.
     pub(crate) fn is_empty(&self) -> bool {
         self.open.lock().is_empty()
     }
 
-    /// What stands behind the node's own line in `CLUSTER NODES`.
+    /// The suffix of this node's own line in `CLUSTER NODES`.
     pub(crate) fn shown(&self) -> String {
         let mut text = String::new();
         for (slot, (open, _)) in self.open.lock().iter() {
@@ -113,13 +113,13 @@ impl OpenSlots {
                 Open::Migrating(to) => write!(text, " [{slot}->-{to}]"),
                 Open::Importing(from) => write!(text, " [{slot}-<-{from}]"),
             };
-            written.expect("a string takes everything");
+            written.expect("writing to a String cannot fail");
         }
         text
     }
 }
 
-/// Moves a slot by hand from now on, or (`None`) no more.
+/// Sets a slot's migration state, or clears it with `None`.
 pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
     let mut slots = node.open_slots.open.lock();
     match open {
@@ -138,7 +138,8 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
 /// Publishes which slots are served here.
 pub(crate) fn publish(node: &Node, map: &SlotMap) {
     let mut slots = node.open_slots.open.lock();
-    // Not by who may serve at this moment: a master that is confirmed anew goes on with what it does.
+    // Use shard ownership rather than the current role, so that a reconfirmed master continues its
+    // migrations.
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
     if let Some(shard) = shard {
@@ -175,7 +176,7 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
 }
 
-/// Has the log say whose keys are this shard's, for a backup that follows it.
+/// Records the shard's slots in the replication log, for backups that follow it.
 fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (Open, Origin)>) {
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let owned = shard.map(|shard| shard.slots.clone()).unwrap_or_default();
@@ -183,13 +184,14 @@ fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (Open, Origin)>) 
     node.replication.on_slots(map.topology().version, &owned, &importing);
 }
 
-/// Whether nothing is to be served because slots lack a master.
+/// Whether the cluster is down because full coverage is required and missing.
 fn is_down(node: &Node, map: &SlotMap) -> bool {
     node.live.load().settings.cluster_require_full_coverage && !map.is_covered()
 }
 
 impl ExecutionContext<'_> {
-    /// Whether a command may run on a slot that is not simply served, and if not, what its client is told.
+    /// Routes a command on a slot outside the fast path. Returns the client's error if it may not
+    /// run here.
     #[cold]
     pub(crate) fn route_command(
         &mut self,
@@ -201,8 +203,8 @@ impl ExecutionContext<'_> {
         self.route_keys(self.keys_of(id, argv), flags, is_asking, slot, locked)
     }
 
-    /// The same for a command that the node handles itself. One that writes keys moves them (`MIGRATE`), and works on
-    /// either side of an open slot: `redis-cli --cluster fix` sends imported keys back.
+    /// Routes a node-level command. The one that writes keys (`MIGRATE`) may run on either side of
+    /// an open slot: `redis-cli --cluster fix` sends imported keys back.
     pub(crate) fn route_node_command(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
         match *slots {
             [slot] if flags.has(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
@@ -210,8 +212,8 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// The same for a command that is being queued. Those who use the slot now are not waited for: `EXEC` looks
-    /// at all keys again.
+    /// Routes a command being queued in a transaction. Does not wait for the slot's lock, since
+    /// `EXEC` rechecks all keys.
     pub(crate) fn route_queued(
         &mut self,
         (id, argv, flags): (CommandId, Args<'_>, Flags),
@@ -227,7 +229,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// The same for all commands of a transaction, under the locks of their slots.
+    /// Routes all commands of a transaction, under the locks of their slots.
     pub(crate) fn route_transaction<'a>(
         &mut self,
         queue: impl Iterator<Item = (CommandId, Args<'a>)>,
@@ -245,7 +247,8 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Whether commands that run as one may use these keys of a slot that is not simply served.
+    /// Checks whether a command or transaction may access these keys in a slot outside the fast
+    /// path.
     fn route_keys(
         &mut self,
         mut keys: Vec<&[u8]>,
@@ -267,7 +270,8 @@ impl ExecutionContext<'_> {
         let found = keys.iter().filter(is_there).count();
         let is_asking = is_asking || flags.has(Flags::ASKING);
         if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_set {
-            // `ASK` says that the keys have left. A successor that still had them would undo what the client does next.
+            // `ASK` implies that the keys have migrated. A successor that still had them would undo
+            // the client's next write.
             self.conn.guard_in_slot(view.word);
             self.conn.tell_up_to(Some(node.replication.end_of(slot)));
         }
@@ -284,7 +288,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// The keys that a command names. Where they are not found, its handler will say what is wrong.
+    /// Returns a command's keys. Extraction errors are left for its handler to report.
     pub(crate) fn keys_of<'a>(&self, id: CommandId, argv: Args<'a>) -> Vec<&'a [u8]> {
         let mut indexes = Vec::new();
         let _ = self.node.commands.registry().keys_of(id, argv, &mut indexes);
@@ -292,5 +296,5 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// What a client is told whose keys are partly here, partly there.
+/// The error for keys that are split between the source and the target.
 const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";

@@ -1,10 +1,10 @@
-//! Questions about the data of all slots, which any node of a cluster answers (`TS.MRANGE`).
+//! Fan-out queries over all slots (such as `TS.MRANGE`), which any cluster node can coordinate.
 //!
-//! Who is asked looks into the slots that it serves, and asks the masters of all others with `SLOTWARD ASK`. Each
-//! answers for slots that it serves, under its lease. What has moved meanwhile it leaves out, and that is asked for
-//! again at its new owner.
+//! The coordinator queries its own slots, and sends `SLOTWARD ASK` to the other masters. Each
+//! replies for the slots it serves, under its lease. Slots that have moved are omitted and retried
+//! at their new owner.
 //!
-//! **Invariant:** an answer tells of each slot once, or there is none.
+//! **Invariant:** a result covers each slot exactly once, or the query fails.
 
 use std::io;
 use std::sync::Arc;
@@ -23,48 +23,50 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::services::cached_sockets::Purpose;
 
-/// After so long without an answer for all slots there is none: longer than it takes to replace a master.
+/// Timeout for covering all slots. Longer than a failover takes.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// So often somebody who waits for a node looks whether its slots have another master.
+/// The interval at which a pending request checks whether its slots have a new master.
 const LOOK: Duration = Duration::from_millis(100);
-/// Before slots are asked for again that nobody has answered for.
+/// The delay before retrying slots that no reply covered.
 const AGAIN: Duration = Duration::from_millis(20);
-/// More than this beside the answer itself: the slots that it is about.
+/// Allowance for a reply's slot list, on top of its payload.
 const EXTRA_BYTES: usize = 1 << 20;
 
-/// Something that one can ask of each slot.
+/// A query that each shard evaluates on its own slots.
 pub(crate) trait Question: Sized {
-    /// The name of its kind in `SLOTWARD ASK`.
+    /// The query's type name in `SLOTWARD ASK`.
     const KIND: &'static str;
-    /// A part of an answer.
+    /// One item of the result.
     type Part;
 
-    /// Reads the question.
+    /// Parses the query.
     fn parse(words: Args<'_>) -> Result<Self, CmdError>;
 
-    /// Looks into those of these slots that are served here, and says which these were.
+    /// Evaluates the query on the locally served subset of `slots`, and returns that subset with
+    /// the results.
     async fn look(
         &self,
         call: &mut NodeCall<'_>,
         slots: &SlotRanges,
     ) -> Result<Answer<Self::Part>, CmdError>;
 
-    /// Parts as bytes, for another node.
+    /// Encodes results for another node.
     fn encode(parts: &[Self::Part]) -> Vec<u8>;
 
-    /// The parts in these bytes, if they are what [`Question::encode`] makes.
+    /// Decodes the output of [`ShardQuery::encode`]; `None` if it is invalid.
     fn decode(bytes: &[u8]) -> Option<Vec<Self::Part>>;
 }
 
-/// What is known of some slots.
+/// The result for a subset of the slots.
 pub(crate) struct Answer<P> {
-    /// The slots.
+    /// The slots covered.
     pub(crate) slots: SlotRanges,
-    /// What was found there.
+    /// The items found in them.
     pub(crate) parts: Vec<P>,
 }
 
-/// Asks all slots, of the node or of its cluster. The question was read from these words.
+/// Runs a query on all slots of the node or its cluster. `words` are the arguments it was parsed
+/// from.
 pub(crate) async fn ask_all<Q: Question>(
     call: &mut NodeCall<'_>,
     question: &Q,
@@ -75,7 +77,7 @@ pub(crate) async fn ask_all<Q: Question>(
     }
     if call.held.is_some() {
         return Err(CmdError::text(
-            "ERR A command about the whole cluster cannot run inside a transaction or a script",
+            "ERR A cluster-wide command cannot run inside a transaction or a script",
         ));
     }
     let (mut left, mut parts) = (SlotRanges::full(), Vec::new());
@@ -91,29 +93,29 @@ pub(crate) async fn ask_all<Q: Question>(
             answers.push(question.look(call, &plan.own).await?);
         }
         for other in others {
-            // The task ends with the node, or with its answer.
+            // The task always replies unless the node is shutting down.
             let Ok(Some((slots, bytes))) = other.await else { continue };
-            let text = "ERR Another node has answered in a form that is not known here";
+            let text = "ERR Another node sent a reply in an unknown format";
             let parts = Q::decode(&bytes).ok_or(CmdError::text(text))?;
             answers.push(Answer { slots, parts });
         }
         for answer in answers {
-            // A slot that was answered for is not asked for again, so none can be told of twice.
-            assert!(left.includes(&answer.slots), "an answer about slots that were not asked for");
+            // Covered slots are never requested again, so none can be reported twice.
+            assert!(left.includes(&answer.slots), "a reply covers slots that were not requested");
             left.remove(&answer.slots);
             parts.extend(answer.parts);
         }
         let Some(first) = left.slots().next() else { return Ok(parts) };
         if Instant::now() > deadline {
             let count = left.count();
-            let text = format!("CLUSTERDOWN {count} slots, of which {first} is one, do not answer");
+            let text = format!("CLUSTERDOWN {count} slots are unavailable, including slot {first}");
             return Err(CmdError::Other(text.into()));
         }
         sleep(AGAIN).await;
     }
 }
 
-/// Asks the other nodes of the cluster that `wants` chooses, replicas too, something that is about no slots.
+/// Sends a query that covers no slots to the other nodes selected by `filter`, including replicas.
 pub(crate) fn ask_nodes(
     node: &Node,
     wants: impl Fn(NodeId) -> bool,
@@ -133,24 +135,24 @@ pub(crate) fn ask_nodes(
     others.map(|other| other.ask(&asker, question, deadline)).collect()
 }
 
-/// Gives the slots that a node has answered for, and its answer; `None` if it does not answer.
+/// Resolves to the slots a node covered and its encoded result, or `None` on failure.
 type Asked = oneshot::Receiver<Option<(SlotRanges, Vec<u8>)>>;
 
-/// Where a question comes from.
+/// The origin of a fan-out query.
 struct Asker<'a> {
     node: &'a Node,
-    /// The worker that waits for the answers.
+    /// The worker that waits for the replies.
     worker: usize,
     db: DbIndex,
 }
 
-/// Whom to ask for which slots.
+/// The assignment of slots to nodes.
 struct Plan {
     own: SlotRanges,
     others: Vec<Other>,
 }
 
-/// Another node, and the slots that it is asked about.
+/// A remote node and the slots to query there.
 struct Other {
     id: NodeId,
     host: String,
@@ -159,7 +161,8 @@ struct Other {
 }
 
 impl Plan {
-    /// For these slots. Those without an owner are left out, or make it fail, as the settings say.
+    /// Plans a query on `slots`. Unassigned slots are skipped, or fail the query if full coverage
+    /// is required.
     fn new(call: &NodeCall<'_>, slots: &mut SlotRanges) -> Result<Plan, CmdError> {
         let settings = &call.live.settings;
         let map = call.node.slot_map.load();
@@ -191,7 +194,7 @@ impl Plan {
 }
 
 impl Other {
-    /// Asks it beside everything else.
+    /// Sends the query in a separate task.
     fn ask(
         self,
         asker: &Asker<'_>,
@@ -216,9 +219,9 @@ impl Other {
             let node = worker.node.clone();
             let answer = self.answer(&node, (&out, count, bytes_max), deadline).await;
             let answer = answer.inspect_err(|error| {
-                tracing::debug!(%error, node = %self.id, "a question about slots was not answered");
+                tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
-            // Who has asked may have gone.
+            // The coordinator may have stopped waiting.
             let _gone = sender.send(answer.ok());
         });
         receiver
@@ -251,16 +254,17 @@ impl Other {
             match self.while_master(node, talking, deadline).await {
                 Ok((stream, mut replies)) => {
                     sockets.keep(Purpose::Questions, &self.host, self.port, stream);
-                    return self.read(replies.pop().expect("it was waited for"));
+                    return self.read(replies.pop().expect("exchange returns all replies"));
                 }
-                // It may have been closed long ago.
+                // The cached connection may have been closed. Retry on a new one.
                 Err(error) if was_kept && error.kind() != io::ErrorKind::TimedOut => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Waits for this as long as the node is the master of these slots, if there are any.
+    /// Awaits `future` until the deadline, or until the node is no longer master of any requested
+    /// slot.
     async fn while_master<T>(
         &self,
         node: &Node,
@@ -297,7 +301,7 @@ impl Other {
     }
 }
 
-/// Slots as [`SlotRanges`] writes them.
+/// Parses slots in the display format of [`SlotRanges`].
 fn parse_slots(text: &[u8]) -> Option<SlotRanges> {
     let mut slots = SlotRanges::new();
     for range in std::str::from_utf8(text).ok()?.split_ascii_whitespace() {
@@ -307,7 +311,7 @@ fn parse_slots(text: &[u8]) -> Option<SlotRanges> {
     Some(slots)
 }
 
-/// Answers `SLOTWARD ASK kind database slots word…` for the slots that are served here.
+/// Handles `SLOTWARD ASK kind database slots arg…` for the locally served slots.
 pub(crate) async fn answer<Q: Question>(call: &mut NodeCall<'_>) -> CommandResult {
     let database = call.int(3)?;
     let database = u16::try_from(database).ok().filter(|db| *db < call.node.keyspace.databases());
@@ -324,18 +328,19 @@ pub(crate) async fn answer<Q: Question>(call: &mut NodeCall<'_>) -> CommandResul
     Ok(())
 }
 
-/// Whether this node answers for the slot. It does so also while the slot leaves key by key: then it tells of those that
-/// are still here.
+/// Whether this node replies for the slot. During a key-by-key migration, it reports the keys that
+/// it still has.
 pub(crate) fn is_served(node: &Node, slot: Slot) -> bool {
     node.served.contains(slot)
         || node.open_slots.is_open(slot) && node.slot_map.load().is_mine(slot)
 }
 
-/// Those of these slots that this node answers for.
+/// The subset of `slots` that this node replies for.
 pub(crate) fn served_of(node: &Node, slots: &SlotRanges) -> SlotRanges {
     let mut served = slots.clone();
     if node.is_cluster() {
-        // Nearly always these are none, and to collect thousands would take longer than most questions.
+        // Collect the unserved slots, usually none: collecting thousands of served ones would take
+        // longer than most queries.
         served.remove(&slots.slots().filter(|slot| !is_served(node, *slot)).collect());
     }
     served

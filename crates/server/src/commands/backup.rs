@@ -1,4 +1,4 @@
-//! What `slotward backup` asks of a node, beyond replication.
+//! Commands that `slotward backup` uses in addition to replication.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,13 +14,16 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
 
-/// Answers with the time that was told, at least.
+/// Enables timestamps in the replication log for the given time. Replies with a lower bound of the
+/// timestamp just written.
 pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
     let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     let node = call.node;
     let word = node.role.load();
     if !word.is_master() || !node.role.holds_lease(word) || !node.replication.wants_writes() {
-        return Err(CmdError::text("ERR This node appends nothing to its log now"));
+        return Err(CmdError::text(
+            "ERR This node is not currently writing to its replication log",
+        ));
     }
     let now = clock::unix_now();
     node.replication.tell_times_for(now, Millis(seconds.min(3600) * 1000));
@@ -75,7 +78,7 @@ fn store_time(node: &Node) {
     }
 }
 
-/// Reads the time of the last backup that an earlier run has stored.
+/// Loads the persisted time of the last backup.
 pub(crate) fn load_time(node: &Node) {
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();
     node.backed_up_at.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! `CLIENT`: the connections, seen and ended from any of them.
+//! `CLIENT`: inspects, configures and closes connections.
 
 use slotward_commands::{Arg, CmdError, Command, CommandId, Flags, Group};
 use slotward_types::Millis;
@@ -37,21 +37,28 @@ const TRACKING: &[Arg] = &[
     Arg::word("noloop", "NOLOOP").optional(),
 ];
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container("client", Group::Connection, "2.4.0", "Commands about connections."),
+    container("client", Group::Connection, "2.4.0", "Inspects and manages client connections."),
     &[
         NodeCommand::new(
-            sub("id", 2, NODE, "5.0.0", "Tells the connection's number.", &[]),
+            sub("id", 2, NODE, "5.0.0", "Returns the connection's ID.", &[]),
             Handler::Immediate(id),
         ),
         NodeCommand::new(
-            sub("getname", 2, NODE, "2.6.9", "Tells the connection's name.", &[]),
+            sub("getname", 2, NODE, "2.6.9", "Returns the connection's name.", &[]),
             Handler::Immediate(getname),
         ),
         NodeCommand::new(
-            sub("setname", 3, NODE, "2.6.9", "Names the connection.", &[Arg::string("name")])
-                .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+            sub(
+                "setname",
+                3,
+                NODE,
+                "2.6.9",
+                "Assigns a name to the connection.",
+                &[Arg::string("name")],
+            )
+            .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             Handler::Immediate(setname),
         ),
         NodeCommand::new(
@@ -60,14 +67,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 4,
                 NODE,
                 "7.2.0",
-                "Tells the client library's name or version.",
+                "Sets the client library's name or version.",
                 &[Arg::string("attr"), Arg::string("value")],
             )
             .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             Handler::Immediate(setinfo),
         ),
         NodeCommand::new(
-            sub("info", 2, NODE, "6.2.0", "Describes this connection.", &[])
+            sub("info", 2, NODE, "6.2.0", "Returns this connection's properties.", &[])
                 .with_tips(&["nondeterministic_output"]),
             Handler::Immediate(info),
         ),
@@ -77,7 +84,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -2,
                 ADMIN,
                 "2.4.0",
-                "Describes the connections.",
+                "Lists client connections and their properties.",
                 &[
                     Arg::string("client-type").token("TYPE").optional(),
                     Arg::integer("client-id").token("ID").optional().multiple(),
@@ -93,7 +100,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -3,
                 ADMIN,
                 "2.4.0",
-                "Ends connections.",
+                "Closes the connections that match a filter.",
                 &[Arg::string("filter").multiple()],
             ),
             Handler::Immediate(kill),
@@ -104,7 +111,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 3,
                 NODE,
                 "3.2.0",
-                "Chooses whether commands are answered.",
+                "Enables, disables or skips replies on this connection.",
                 &[Arg::one_of(
                     "action",
                     &[Arg::word("on", "ON"), Arg::word("off", "OFF"), Arg::word("skip", "SKIP")],
@@ -113,11 +120,25 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(reply),
         ),
         NodeCommand::new(
-            sub("no-evict", 3, ADMIN, "7.0.0", "Spares the connection from eviction.", ON_OFF),
+            sub(
+                "no-evict",
+                3,
+                ADMIN,
+                "7.0.0",
+                "Exempts the connection from client eviction.",
+                ON_OFF,
+            ),
             Handler::Immediate(no_evict),
         ),
         NodeCommand::new(
-            sub("no-touch", 3, NODE, "7.2.0", "Reads leave no trace on keys.", ON_OFF),
+            sub(
+                "no-touch",
+                3,
+                NODE,
+                "7.2.0",
+                "Stops this connection from updating LRU/LFU data.",
+                ON_OFF,
+            ),
             Handler::Immediate(no_touch),
         ),
         NodeCommand::new(
@@ -126,7 +147,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 3,
                 NODE,
                 "7.2.0",
-                "Has a replica refuse reads while its data may be older than this; 0 takes any.",
+                "Sets the maximum staleness of reads from a replica; 0 means no limit.",
                 &[Arg::integer("milliseconds")],
             ),
             Handler::Immediate(max_staleness),
@@ -137,7 +158,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 3,
                 NODE,
                 "7.2.0",
-                "Chooses whether replies wait for the in-sync replicas.",
+                "Sets whether replies wait for the in-sync replicas.",
                 &[Arg::one_of(
                     "mode",
                     &[
@@ -155,7 +176,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -3,
                 ADMIN,
                 "3.0.0",
-                "Makes commands wait for a while.",
+                "Pauses all commands, or only writes, for a given time.",
                 &[
                     Arg::integer("timeout"),
                     Arg::one_of("mode", &[Arg::word("write", "WRITE"), Arg::word("all", "ALL")])
@@ -165,7 +186,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Exclusive(pause),
         ),
         NodeCommand::new(
-            sub("unpause", 2, ADMIN, "6.2.0", "Ends a pause.", &[]),
+            sub("unpause", 2, ADMIN, "6.2.0", "Resumes paused clients.", &[]),
             Handler::Immediate(unpause),
         ),
         NodeCommand::new(
@@ -180,11 +201,25 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(unblock),
         ),
         NodeCommand::new(
-            sub("getredir", 2, NODE, "6.0.0", "Tells where invalidations are sent.", &[]),
+            sub(
+                "getredir",
+                2,
+                NODE,
+                "6.0.0",
+                "Returns the ID of the client that receives invalidations.",
+                &[],
+            ),
             Handler::Immediate(tracking::getredir),
         ),
         NodeCommand::new(
-            sub("trackinginfo", 2, NODE, "6.2.0", "Tells what is tracked.", &[]),
+            sub(
+                "trackinginfo",
+                2,
+                NODE,
+                "6.2.0",
+                "Returns the connection's tracking settings.",
+                &[],
+            ),
             Handler::Immediate(tracking::trackinginfo),
         ),
         NodeCommand::new(
@@ -193,7 +228,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -3,
                 NODE,
                 "6.0.0",
-                "Tells the client of changes of keys that it keeps copies of.",
+                "Enables or disables invalidation messages for client-side caching.",
                 TRACKING,
             ),
             Handler::Immediate(tracking::tracking),
@@ -204,7 +239,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 3,
                 NODE,
                 "6.0.0",
-                "Says whether the next command's keys are tracked.",
+                "Sets whether the next command's keys are tracked.",
                 &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
             ),
             Handler::Immediate(tracking::caching),
@@ -227,7 +262,7 @@ fn getname(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A name that can stand in `CLIENT LIST`.
+/// Validates that a name can be shown in `CLIENT LIST`.
 pub(super) fn valid_name(bytes: &[u8]) -> Result<String, CmdError> {
     printable(bytes).ok_or(CmdError::text(
         "ERR Client names cannot contain spaces, newlines or special characters.",
@@ -270,7 +305,7 @@ fn setinfo(call: &mut NodeCall<'_>) -> CommandResult {
 fn describe(call: &NodeCall<'_>, client: &Client) -> String {
     use std::sync::atomic::Ordering;
     if client.id == call.conn.client.id {
-        // Others see what the last batch left; itself, a client sees as it is.
+        // Other clients are shown as of their last batch; the caller sees its own current state.
         client.last_active.store(call.now.0, Ordering::Relaxed);
         client.db.store(call.conn.db.0, Ordering::Relaxed);
         client.last_command.store(call.conn.last_command, Ordering::Relaxed);
@@ -307,7 +342,7 @@ fn kill(call: &mut NodeCall<'_>) -> CommandResult {
     let victims = filter.find(call);
     for client in &victims {
         if client.id == call.conn.client.id {
-            // Its own end comes after the reply.
+            // Close the calling connection only after the reply.
             call.conn.closing = true;
         } else {
             client.kill();
@@ -362,7 +397,7 @@ fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Holds from the next batch of commands on.
+/// Takes effect with the next batch of commands.
 fn max_staleness(call: &mut NodeCall<'_>) -> CommandResult {
     let millis = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     call.conn.staleness_max = (millis > 0).then_some(Millis(millis));

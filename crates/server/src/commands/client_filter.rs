@@ -1,4 +1,4 @@
-//! Which connections `CLIENT LIST` shows and `CLIENT KILL` ends: all conditions must hold.
+//! Filters for `CLIENT LIST` and `CLIENT KILL`. A client must match all conditions.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use slotward_types::host_port;
 use crate::execution::call::NodeCall;
 use crate::services::clients::{Client, LETTERS};
 
-/// What a condition looks at.
+/// One filter condition.
 enum What {
     Ids(Vec<u64>),
     Kind(&'static str),
@@ -25,11 +25,11 @@ enum What {
     IdleSeconds(i64),
 }
 
-/// Reads the value of an option, whose index this is. `None` if it has none there.
+/// Parses an option's value at the given argument index.
 type Read = fn(&NodeCall<'_>, usize) -> Result<What, CmdError>;
 
-/// Options: name, whether `NOT-` may stand in front, and how the value is read. `ID` and `SKIPME` are
-/// read by themselves.
+/// Each option's name, whether it accepts a `NOT-` prefix, and its parser. `ID` and `SKIPME` are
+/// parsed separately.
 const OPTIONS: &[(&str, bool, Read)] = &[
     ("TYPE", true, |call, at| Ok(What::Kind(client_kind(call, at)?))),
     ("USER", true, |call, at| {
@@ -89,18 +89,18 @@ fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdErr
 
 /// The conditions of a command.
 pub(super) struct Filter {
-    /// Each with whether it must not hold.
+    /// Pairs of (negated, condition).
     conditions: Vec<(bool, What)>,
     spares_self: bool,
 }
 
 impl Filter {
-    /// By address alone, the connection that asks included.
+    /// Matches by address only, including the calling connection.
     pub(super) fn of_address(address: String) -> Filter {
         Filter { conditions: vec![(false, What::Address(address))], spares_self: false }
     }
 
-    /// Reads the options from the third word on.
+    /// Parses the options, starting at the third argument.
     pub(super) fn parse(call: &NodeCall<'_>, spares_self: bool) -> Result<Filter, CmdError> {
         let mut filter = Filter { conditions: Vec::new(), spares_self };
         let mut at = 2;
@@ -138,7 +138,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// The connections for which the conditions hold, oldest first.
+    /// Returns the matching connections, oldest first.
     pub(super) fn find(&self, call: &NodeCall<'_>) -> Vec<std::sync::Arc<Client>> {
         let mut clients = call.node.clients.all();
         clients.retain(|client| {
@@ -154,7 +154,7 @@ impl Filter {
     }
 }
 
-/// One number or more.
+/// Parses one or more client IDs.
 fn ids(call: &NodeCall<'_>, from: usize) -> Result<Vec<u64>, CmdError> {
     let number = |index| parse_integer(call.argv.get(index)?).and_then(|id| u64::try_from(id).ok());
     let ids: Vec<u64> = (from..).map_while(number).filter(|id| *id > 0).collect();

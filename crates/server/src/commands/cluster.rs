@@ -1,5 +1,5 @@
-//! `CLUSTER` and the connection's part in a cluster. What asks for a change becomes a proposal to
-//! whoever decides (the sentinels, or the node itself where it is alone).
+//! `CLUSTER`, and the per-connection cluster commands. Topology changes become proposals to the
+//! sentinels, or are applied locally in a single-node cluster.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
 use slotward_topology::{Seen, SlotMap};
@@ -27,7 +27,7 @@ const fn cluster(
     Command { args, ..row(name, arity, flags, Group::Cluster, since, summary) }
 }
 
-/// A command that says how the connection uses the cluster.
+/// The row of a command that sets a connection's cluster mode.
 const fn of_connection(name: &'static str, flags: Flags, summary: &'static str) -> Command {
     Command { categories: &["connection"], ..row(name, 1, flags, Group::Cluster, "3.0.0", summary) }
 }
@@ -37,7 +37,7 @@ const RANGES_ARG: &[Arg] =
     &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()];
 const NODE_ARG: &[Arg] = &[Arg::string("node-id")];
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         of_connection(
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         of_connection(
             "readonly",
             ANYTIME.and(Flags::FAST),
-            "Lets a replica answer this connection's reads.",
+            "Lets a replica serve this connection's reads.",
         ),
         Handler::Immediate(readonly),
     ),
@@ -59,16 +59,23 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         of_connection(
             "readwrite",
             ANYTIME.and(Flags::FAST),
-            "Sends this connection's reads to the master again.",
+            "Redirects this connection's reads to the master again.",
         ),
         Handler::Immediate(readwrite),
     ),
     NodeCommand::container(
-        container("cluster", Group::Cluster, "3.0.0", "Commands about the cluster."),
+        container("cluster", Group::Cluster, "3.0.0", "Inspects and manages the cluster."),
         &[
             NodeCommand::new(
-                cluster("info", 2, ANYTIME, "3.0.0", "Describes the cluster's state.", &[])
-                    .with_tips(&["nondeterministic_output"]),
+                cluster(
+                    "info",
+                    2,
+                    ANYTIME,
+                    "3.0.0",
+                    "Returns the cluster's state and statistics.",
+                    &[],
+                )
+                .with_tips(&["nondeterministic_output"]),
                 Handler::Immediate(info),
             ),
             NodeCommand::new(
@@ -77,26 +84,40 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(nodes),
             ),
             NodeCommand::new(
-                cluster("slots", 2, ANYTIME, "3.0.0", "Tells who serves which slots.", &[])
-                    .with_tips(&["nondeterministic_output"]),
+                cluster(
+                    "slots",
+                    2,
+                    ANYTIME,
+                    "3.0.0",
+                    "Lists slot ranges and the nodes that serve them.",
+                    &[],
+                )
+                .with_tips(&["nondeterministic_output"]),
                 Handler::Immediate(slots),
             ),
             NodeCommand::new(
-                cluster("shards", 2, ANYTIME, "7.0.0", "Describes the shards.", &[])
-                    .with_tips(&["nondeterministic_output"]),
+                cluster(
+                    "shards",
+                    2,
+                    ANYTIME,
+                    "7.0.0",
+                    "Lists the shards with their slots and nodes.",
+                    &[],
+                )
+                .with_tips(&["nondeterministic_output"]),
                 Handler::Immediate(shards),
             ),
             NodeCommand::new(
-                cluster("links", 2, ANYTIME, "7.0.0", "Lists the links between nodes.", &[])
+                cluster("links", 2, ANYTIME, "7.0.0", "Lists this node's cluster bus links.", &[])
                     .with_tips(&["nondeterministic_output"]),
                 Handler::Immediate(links),
             ),
             NodeCommand::new(
-                cluster("myid", 2, ANYTIME, "3.0.0", "Tells this node's id.", &[]),
+                cluster("myid", 2, ANYTIME, "3.0.0", "Returns this node's ID.", &[]),
                 Handler::Immediate(myid),
             ),
             NodeCommand::new(
-                cluster("myshardid", 2, ANYTIME, "7.2.0", "Tells this shard's id.", &[])
+                cluster("myshardid", 2, ANYTIME, "7.2.0", "Returns this shard's ID.", &[])
                     .with_tips(&["nondeterministic_output"]),
                 Handler::Immediate(myshardid),
             ),
@@ -130,7 +151,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     3,
                     ANYTIME,
                     "3.0.0",
-                    "Tells the slot of a key.",
+                    "Computes a key's hash slot.",
                     &[Arg::string("key")],
                 ),
                 Handler::Immediate(keyslot),
@@ -141,7 +162,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     3,
                     Flags::STALE,
                     "3.0.0",
-                    "Tells how many keys a slot has.",
+                    "Counts the keys in a slot.",
                     &[Arg::integer("slot")],
                 ),
                 Handler::Async(countkeysinslot),
@@ -152,7 +173,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     4,
                     Flags::STALE,
                     "3.0.0",
-                    "Lists keys of a slot.",
+                    "Lists the keys in a slot.",
                     &[Arg::integer("slot"), Arg::integer("count")],
                 )
                 .with_tips(&["nondeterministic_output"]),
@@ -164,7 +185,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     ANYTIME,
                     "8.2.0",
-                    "Tells what the slots of this shard hold and what their commands cost.",
+                    "Returns key counts and resource usage for this shard's slots.",
                     SLOT_STATS_ARGS,
                 )
                 .with_tips(&["nondeterministic_output", "request_policy:all_shards"]),
@@ -176,7 +197,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     3,
                     ANYTIME.and(Flags::ADMIN),
                     "3.0.0",
-                    "Tells how many nodes hold a node down (the sentinels judge here).",
+                    "Always returns 0, because the sentinels detect failures.",
                     NODE_ARG,
                 )
                 .with_tips(&["nondeterministic_output"]),
@@ -188,7 +209,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "3.0.0",
-                    "Makes two nodes parts of one cluster.",
+                    "Joins this node and another into one cluster.",
                     &[
                         Arg::string("ip"),
                         Arg::integer("port"),
@@ -198,7 +219,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("addslots", -3, CHANGE, "3.0.0", "Takes slots nobody has.", SLOTS_ARG),
+                cluster(
+                    "addslots",
+                    -3,
+                    CHANGE,
+                    "3.0.0",
+                    "Assigns unowned slots to this node.",
+                    SLOTS_ARG,
+                ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
@@ -207,13 +235,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "7.0.0",
-                    "Takes ranges of slots nobody has.",
+                    "Assigns ranges of unowned slots to this node.",
                     RANGES_ARG,
                 ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("delslots", -3, CHANGE, "3.0.0", "Gives slots up.", SLOTS_ARG),
+                cluster("delslots", -3, CHANGE, "3.0.0", "Unassigns slots.", SLOTS_ARG),
                 Handler::Async(change),
             ),
             NodeCommand::new(
@@ -222,21 +250,35 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "7.0.0",
-                    "Gives ranges of slots up.",
+                    "Unassigns ranges of slots.",
                     RANGES_ARG,
                 ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("flushslots", 2, CHANGE, "3.0.0", "Gives all slots up.", &[]),
+                cluster(
+                    "flushslots",
+                    2,
+                    CHANGE,
+                    "3.0.0",
+                    "Unassigns all of this node's slots.",
+                    &[],
+                ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("replicate", 3, CHANGE, "3.0.0", "Follows a master.", NODE_ARG),
+                cluster(
+                    "replicate",
+                    3,
+                    CHANGE,
+                    "3.0.0",
+                    "Makes this node a replica of a master.",
+                    NODE_ARG,
+                ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("forget", 3, CHANGE, "3.0.0", "Takes a node out.", NODE_ARG),
+                cluster("forget", 3, CHANGE, "3.0.0", "Removes a node from the cluster.", NODE_ARG),
                 Handler::Async(change),
             ),
             NodeCommand::new(
@@ -245,7 +287,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     Flags::ADMIN.and(Flags::STALE).and(Flags::NOSCRIPT).and(Flags::AUDITED),
                     "3.0.0",
-                    "Takes this node out.",
+                    "Removes this node from its shard and the cluster.",
                     &[Arg::one_of(
                         "reset-type",
                         &[Arg::word("hard", "HARD"), Arg::word("soft", "SOFT")],
@@ -255,8 +297,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("bumpepoch", 2, CHANGE, "3.0.0", "Raises the epoch.", &[])
-                    .with_tips(&["nondeterministic_output"]),
+                cluster(
+                    "bumpepoch",
+                    2,
+                    CHANGE,
+                    "3.0.0",
+                    "Makes this shard's epoch the highest.",
+                    &[],
+                )
+                .with_tips(&["nondeterministic_output"]),
                 Handler::Async(change),
             ),
             NodeCommand::new(
@@ -265,7 +314,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     3,
                     CHANGE,
                     "3.0.0",
-                    "Sets the epoch of a fresh node.",
+                    "Sets a new node's config epoch.",
                     &[Arg::integer("config-epoch")],
                 ),
                 Handler::Async(change),
@@ -276,7 +325,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     CHANGE,
                     "3.0.0",
-                    "Makes this replica the master.",
+                    "Promotes this replica with a manual failover.",
                     &[Arg::one_of(
                         "options",
                         &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")],
@@ -291,7 +340,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "3.0.0",
-                    "Moves a slot by hand: says where it goes or comes from, or whose it is now.",
+                    "Marks a slot as migrating, importing or stable, or sets its owner.",
                     &[
                         Arg::integer("slot"),
                         Arg::one_of(
@@ -313,7 +362,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "9.0.0",
-                    "Moves slots whole to other masters. Of Valkey.",
+                    "Moves slots atomically to other masters (Valkey command).",
                     &[Arg::block(
                         "move",
                         &[
@@ -336,7 +385,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     2,
                     ABOUT_CHANGES,
                     "9.0.0",
-                    "Lists moves of slots in which this shard takes part. Of Valkey.",
+                    "Lists this shard's slot moves (Valkey command).",
                     &[],
                 ),
                 Handler::Immediate(getslotmigrations),
@@ -347,7 +396,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     2,
                     CHANGE,
                     "9.0.0",
-                    "Cancels the moves by which slots leave this node. Of Valkey.",
+                    "Cancels this node's outgoing slot moves (Valkey command).",
                     &[],
                 ),
                 Handler::Async(cancelslotmigrations),
@@ -358,7 +407,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -4,
                     CHANGE,
                     "8.4.0",
-                    "Fetches slots whole, tells how far that is, or cancels it.",
+                    "Starts, inspects or cancels an atomic slot import.",
                     &[Arg::one_of(
                         "subcommand",
                         &[
@@ -381,7 +430,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     2,
                     ABOUT_CHANGES,
                     "3.0.0",
-                    "Saves what this node knows.",
+                    "Does nothing: cluster state is saved automatically.",
                     &[],
                 ),
                 Handler::Immediate(saveconfig),
@@ -406,7 +455,7 @@ pub(super) fn text_error(text: String) -> CmdError {
     CmdError::Other(text.into())
 }
 
-/// Lets `show` look at the cluster as this node sees it.
+/// Calls `show` with this node's view of the cluster.
 fn seen<R>(
     call: &mut NodeCall<'_>,
     show: impl FnOnce(&Seen<'_>, &mut NodeCall<'_>, &SlotMap) -> R,
@@ -565,7 +614,7 @@ fn count_failure_reports(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn saveconfig(call: &mut NodeCall<'_>) -> CommandResult {
     needs_cluster(call)?;
-    // What a node must not forget is on its disk before it acts on it.
+    // Nothing to do: essential state is persisted before the node acts on it.
     call.reply.ok();
     Ok(())
 }
@@ -617,7 +666,7 @@ fn without_repeats(slots: Vec<Slot>) -> Result<Vec<Slot>, CmdError> {
     }
 }
 
-/// What the client asks for, by the subcommand's name.
+/// Parses the requested change, selected by the subcommand's name.
 fn parse_change(call: &NodeCall<'_>) -> Result<ClusterChange, CmdError> {
     let option = || call.argv.get(2).map(|_| call.text(2).to_ascii_uppercase());
     Ok(match call.text(1).to_ascii_lowercase().as_str() {
@@ -651,7 +700,7 @@ fn parse_change(call: &NodeCall<'_>) -> Result<ClusterChange, CmdError> {
             Some("TAKEOVER") => ClusterChange::Failover { force: true, takeover: true },
             Some(_) => return Err(CmdError::Syntax),
         },
-        other => unreachable!("no row of a change is called {other}"),
+        other => unreachable!("not a topology change subcommand: {other}"),
     })
 }
 
@@ -675,7 +724,8 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// A transaction that holds slots cannot wait for the sentinels, and must not leave a change under way.
+/// A transaction that holds slot locks cannot wait for the sentinels, and must not leave a change
+/// in flight.
 pub(super) fn check_not_held(call: &NodeCall<'_>) -> CommandResult {
     match call.held.is_some() && control::has_sentinels(call.node) {
         true => Err(CmdError::text(

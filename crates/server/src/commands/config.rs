@@ -1,4 +1,4 @@
-//! `CONFIG`: the settings, while the node runs.
+//! `CONFIG`: runtime configuration.
 
 use std::fs;
 use std::io;
@@ -14,14 +14,21 @@ use crate::node::Node;
 use crate::platform::descriptors;
 use crate::{commands::settings, services::acl};
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container("config", Group::Server, "2.0.0", "Commands about the settings."),
+    container("config", Group::Server, "2.0.0", "Reads and changes the configuration."),
     &[
         NodeCommand::new(
             Command {
                 args: &[Arg::pattern("parameter").multiple()],
-                ..row("get", -3, ADMIN, Group::Server, "2.0.0", "Tells settings by pattern.")
+                ..row(
+                    "get",
+                    -3,
+                    ADMIN,
+                    Group::Server,
+                    "2.0.0",
+                    "Returns the settings that match a pattern.",
+                )
             },
             Handler::Immediate(get),
         ),
@@ -30,14 +37,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")])
                     .multiple()],
                 secrets: Secrets::ValuesOf(2, is_secret),
-                ..row("set", -4, ADMIN, Group::Server, "2.0.0", "Changes settings, all or none.")
-                    .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                    .audited()
+                ..row(
+                    "set",
+                    -4,
+                    ADMIN,
+                    Group::Server,
+                    "2.0.0",
+                    "Changes one or more settings atomically.",
+                )
+                .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .audited()
             },
             Handler::Immediate(set),
         ),
         NodeCommand::new(
-            row("resetstat", 2, ADMIN, Group::Server, "2.0.0", "Starts counting anew.")
+            row("resetstat", 2, ADMIN, Group::Server, "2.0.0", "Resets the statistics counters.")
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             Handler::Immediate(resetstat),
         ),
@@ -48,7 +62,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 ADMIN,
                 Group::Server,
                 "2.8.0",
-                "Writes the settings to the file they came from.",
+                "Writes the current settings to the configuration file.",
             )
             .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .audited(),
@@ -78,7 +92,7 @@ fn get(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Settings that loading itself looks at.
+/// Settings that loading depends on, and that cannot change during it.
 const NOT_WHILE_LOADING: &[&str] = &["dir", "appendonly", "repl-diskless-load"];
 
 fn set(call: &mut NodeCall<'_>) -> CommandResult {
@@ -104,7 +118,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
         Ok(changed)
     })
     .map_err(|text| CmdError::Other(text.into()))?;
-    // Also if the setting had this value: the user may have got other passwords since.
+    // Apply even if the value is unchanged: the default user's passwords may have changed since.
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
         let (node, has_sentinels) = (call.node, crate::cluster::control::has_sentinels(call.node));
         node.acl.on_requirepass(
@@ -115,7 +129,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.node.update_credentials();
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
-    // It is itself the first to be looked at in the new way.
+    // The new monitoring settings already apply to this command.
     call.attention.set(call.node.observe.attention(call.node.live.load().attention));
     call.reply.ok();
     Ok(())
@@ -134,10 +148,10 @@ fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
     rewrite_with(call, slotward_config::rewrite)
 }
 
-/// Makes the text of a file anew.
+/// Regenerates the text of a configuration file.
 type Rewrite = fn(&str, &slotward_config::Config) -> String;
 
-/// Writes the file again; `DEBUG CONFIG-REWRITE-FORCE-ALL` writes what is at its default, too.
+/// Rewrites the configuration file. `DEBUG CONFIG-REWRITE-FORCE-ALL` also writes default values.
 pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResult {
     let path = &call.node.config_file;
     if path.is_empty() {
@@ -156,7 +170,7 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResu
     if !changed.is_empty() {
         let users = changed.join("', '");
         return Err(failed(&format!(
-            "it was written, but for the users '{users}': a file that it includes names them. Change them there"
+            "written except for the users '{users}', which are defined in an included file. Change them there"
         )));
     }
     settings::shared::forget_kept(call.node);
@@ -167,7 +181,7 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResu
     Ok(())
 }
 
-/// Gives the users that it cannot write, since included files name them.
+/// Writes the file. Returns the users that were skipped because included files define them.
 fn write_file(node: &Node, path: &Path, how: Rewrite) -> io::Result<Vec<String>> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),

@@ -1,4 +1,4 @@
-//! What a connection says about itself: who it is, how it speaks, which database it works in.
+//! Connection commands: authentication, protocol negotiation and database selection.
 
 use slotward_commands::{Arg, CmdError, Databases, Flags, Group, Reach, Secrets};
 use slotward_keyspace::DbIndex;
@@ -15,7 +15,7 @@ use crate::services::clients::mark;
 
 const ALWAYS: Flags = NODE.and(Flags::FAST).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         slotward_commands::Command {
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::FAST.and(Flags::WHILE_SUBSCRIBED),
                 Group::Connection,
                 "1.0.0",
-                "Answers PONG, or the message.",
+                "Replies with PONG or the given message.",
             )
             .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         },
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::FAST.and(super::ANYTIME),
                 Group::Connection,
                 "1.0.0",
-                "Answers the message.",
+                "Replies with the given message.",
             )
         },
         Handler::Immediate(echo),
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ALWAYS.and(Flags::NOT_QUEUED).and(Flags::WHILE_SUBSCRIBED),
             Group::Connection,
             "1.0.0",
-            "Ends the connection.",
+            "Closes this connection after replying.",
         ),
         Handler::Immediate(quit),
     ),
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ALWAYS.and(Flags::NOT_QUEUED).and(Flags::WHILE_SUBSCRIBED),
             Group::Connection,
             "6.2.0",
-            "Brings the connection back to how it began.",
+            "Restores the connection's initial state.",
         ),
         Handler::Immediate(reset),
     ),
@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::FAST.and(super::ANYTIME),
                 Group::Connection,
                 "1.0.0",
-                "Changes to another database.",
+                "Switches to another database.",
             )
         },
         Handler::Immediate(select),
@@ -99,7 +99,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 ALWAYS,
                 Group::Connection,
                 "6.0.0",
-                "Chooses the protocol, authenticates, tells what the server is.",
+                "Selects the protocol, authenticates and returns server properties.",
             )
         },
         Handler::Immediate(hello),
@@ -116,13 +116,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 
 fn ping(call: &mut NodeCall<'_>) -> CommandResult {
     if call.argv.len() <= 2 && call.conn.is_confined() {
-        // Shaped like a message, which is all that the client expects.
+        // Use the Pub/Sub message format, the only one that the client expects.
         call.reply.array(2);
         call.reply.bulk(b"pong");
         call.reply.bulk(call.argv.get(1).unwrap_or_default());
         return Ok(());
     }
-    // Who asks whether the node is well is told.
+    // `PING` is used as a health check, so report failures.
     if call.node.stalls.is_stuck() {
         return Err(CmdError::text("ERR a worker of this node is stuck: see its log"));
     }

@@ -1,4 +1,4 @@
-//! `DEBUG`: looking inside, for tests and for those who search a fault.
+//! `DEBUG`: access to internals, for testing and troubleshooting.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, No
 use crate::node::Node;
 use crate::persistence::aof;
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
     Command {
         args: &[Arg::string("subcommand"), Arg::string("arg").optional().multiple()],
-        ..row("debug", -2, ADMIN, Group::Server, "1.0.0", "Looks inside, for tests.")
+        ..row("debug", -2, ADMIN, Group::Server, "1.0.0", "Exposes internals for testing.")
     },
     Handler::Async(debug),
 )];
@@ -62,8 +62,8 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("set-active-expire", 3) => switch(call, |node| &node.active_expiry),
             ("set-disable-deny-scripts", 3) => switch(call, |node| &node.scripts.allows_all),
             ("pause-cron", 3) => switch(call, |node| &node.timers_paused),
-            // What Redis has these for does not exist here: nodes that hold one element, tables that
-            // are rehashed, a reply buffer of a fixed size, a cluster bus. Its test suite asks for them.
+            // No-ops needed by Redis's test suite. They control internals that do not exist here:
+            // plain quicklist nodes, dict rehashing, a fixed-size reply buffer and cluster gossip.
             ("quicklist-packed-threshold" | "dict-resizing" | "client-enforce-reply-list", 3)
             | ("drop-cluster-packet-filter" | "close-cluster-link-on-packet-drop", 3)
             | ("replybuffer", 4) => {
@@ -81,7 +81,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 super::config::rewrite_with(call, slotward_config::rewrite_all)
             }
             ("segfault" | "panic" | "assert", 2) => {
-                tracing::error!("DEBUG {}: ending the process as a crash does", call.text(1));
+                tracing::error!("DEBUG {}: aborting to simulate a crash", call.text(1));
                 std::process::abort()
             }
             ("replicate", 3..) => {
@@ -108,7 +108,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// The script of each row of the command table, by the command's name.
+/// Returns each command's example script, keyed by command name.
 fn examples(call: &mut NodeCall<'_>) -> CommandResult {
     let registry = call.node.commands.registry();
     call.reply.map(registry.len());
@@ -119,7 +119,7 @@ fn examples(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Turns something on (1) or off (0).
+/// Sets a flag to on (1) or off (0).
 fn switch(call: &mut NodeCall<'_>, which: fn(&Node) -> &AtomicBool) -> CommandResult {
     let on = call.int(2)? != 0;
     which(call.node).store(on, Ordering::Relaxed);
@@ -127,7 +127,7 @@ fn switch(call: &mut NodeCall<'_>, which: fn(&Node) -> &AtomicBool) -> CommandRe
     Ok(())
 }
 
-/// Nobody executes anything meanwhile, as when the process hangs.
+/// Blocks all command execution, to simulate a hung process.
 async fn sleep(call: &mut NodeCall<'_>) -> CommandResult {
     const LONGEST: f64 = 24.0 * 3600.0;
     let seconds = slotward_commands::parse_double(call.arg(2))
@@ -147,7 +147,7 @@ async fn object(call: &mut NodeCall<'_>) -> CommandResult {
     let bytes = call.arg(2).to_vec();
     let key = call.node.keyspace.key(&bytes);
     let db = call.conn.db;
-    // A key whose time has come is there until somebody uses it.
+    // An expired key stays visible here until it is accessed.
     let policy = ExpiryPolicy::Ignore;
     let info = call.in_slot_under(policy, key.slot, db, |view, _| view.object_info(&key)).await;
     let info = info.ok_or(CmdError::text("ERR no such key"))?;
@@ -192,7 +192,7 @@ async fn digest_values(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A reply of every kind there is, for those who write clients.
+/// Replies with a sample of the given RESP type, for testing clients.
 fn protocol(call: &mut NodeCall<'_>) -> CommandResult {
     let kind = call.text(2).to_ascii_lowercase();
     let is_resp3 = call.reply.protocol() == Protocol::Resp3;
@@ -231,7 +231,7 @@ fn protocol(call: &mut NodeCall<'_>) -> CommandResult {
             reply.push(2);
             reply.bulk(b"server-cpu-usage");
             reply.integer(42);
-            // The message is out of band: the command itself is still to be answered.
+            // The push message is out of band, so the command still needs a reply.
             reply.bulk(b"Some real reply following the push reply");
         }
         "verbatim" => reply.verbatim("txt", b"This is a verbatim\nstring"),

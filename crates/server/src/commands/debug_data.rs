@@ -1,4 +1,4 @@
-//! What `DEBUG` does to the data: reads them back from the snapshot file, makes many keys.
+//! `DEBUG RELOAD` and `DEBUG POPULATE`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +16,17 @@ use crate::platform::clock;
 use crate::services::pause::Paused;
 use crate::{execution::script, persistence::saves};
 
-/// How long others wait for a reload at most.
+/// Maximum time that a reload pauses other clients.
 const RELOAD_MAX: Duration = Duration::from_secs(3600);
-/// Keys that are made before others have a turn.
+/// Keys created between two yields.
 const KEYS_PER_TURN: i64 = 256;
 
-/// Saves the data and loads them again. Commands on data wait meanwhile.
+/// Saves and reloads the data, pausing data commands meanwhile.
 pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     let (mut save, mut flush, mut merge) = (true, true, false);
     for index in 2..call.argv.len() {
         match call.text(index).to_ascii_uppercase().as_str() {
-            // Keys that are there twice are no fault in any case, libraries of functions are.
+            // Only affects function libraries: duplicate keys are always accepted.
             "MERGE" => merge = true,
             "NOFLUSH" => flush = false,
             "NOSAVE" => save = false,
@@ -53,7 +53,7 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Commands on data wait as long as this lives.
+/// Pauses data commands until dropped.
 struct Held(Arc<Node>);
 
 impl Held {
@@ -70,7 +70,7 @@ impl Drop for Held {
     }
 }
 
-/// Loads the snapshot file; what it says of functions.
+/// Loads the snapshot file and returns its function libraries.
 async fn read_back(
     node: &Arc<Node>,
     flush: bool,
@@ -86,7 +86,7 @@ async fn read_back(
         let into: &Keyspace = fresh.as_ref().unwrap_or(loading.keyspace);
         let live = loading.live.load_full();
         let loaded = load::load(file, (into, &live), (Due::Keep, 2), &Counts::default());
-        // Who asked may have gone.
+        // The receiver may have been dropped.
         let _gone = sender.send(loaded.map(|(about, ..)| (about.functions, fresh)));
     })?;
     let (functions, fresh) = receiver.await.map_err(|_| LoadError::Gone)??;
@@ -94,10 +94,10 @@ async fn read_back(
     let old = node
         .barrier
         .run(|| {
-            // The pause does not hold back a master's stream.
+            // The pause does not block the replication stream.
             if saved_at.is_some_and(|offset| offset != node.replication.written()) {
                 tracing::warn!(
-                    "DEBUG RELOAD keeps the data in memory: they have changed since the snapshot"
+                    "DEBUG RELOAD keeps the data in memory: it has changed since the snapshot"
                 );
                 return None;
             }
@@ -110,7 +110,7 @@ async fn read_back(
     Ok(functions)
 }
 
-/// Makes keys that are not there yet. Replicas do not hear of them.
+/// Creates keys, skipping existing ones. They are not replicated.
 pub(super) async fn populate(call: &mut NodeCall<'_>) -> CommandResult {
     let count = call.int(2)?;
     let prefix = if call.argv.len() > 3 { call.arg(3).to_vec() } else { b"key".to_vec() };

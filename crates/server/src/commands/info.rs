@@ -22,7 +22,7 @@ use crate::services::pubsub::Scope;
 use crate::services::stats::Totals;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
-/// What the fields are told from: one look at the node.
+/// Lazily computed node statistics, shared by all fields of one reply.
 struct Seen<'n> {
     node: &'n Arc<Node>,
     totals: OnceCell<Totals>,
@@ -36,7 +36,7 @@ impl Seen<'_> {
         self.totals.get_or_init(|| self.node.stats.totals())
     }
 
-    /// The allocator needs a tenth of a millisecond to count: only who asks for it has it do so.
+    /// Computed lazily, because allocator statistics take about 0.1 ms.
     fn memory(&self) -> &memory::Usage {
         self.memory.get_or_init(memory::usage)
     }
@@ -45,7 +45,7 @@ impl Seen<'_> {
         self.crowd.get_or_init(|| self.node.clients.crowd())
     }
 
-    /// By database.
+    /// Sampled TTL statistics, per database.
     fn lifetimes(&self) -> &[Lifetimes] {
         self.lifetimes.get_or_init(|| {
             let (keyspace, live, now) =
@@ -57,7 +57,7 @@ impl Seen<'_> {
         })
     }
 
-    /// Bytes that went over the links to the master and to replicas.
+    /// Replication traffic in bytes, as [in, out].
     fn replicated(&self) -> [u64; 2] {
         let rare = &self.node.stats.rare;
         [&rare.replication_in, &rare.replication_out].map(|bytes| bytes.load(Ordering::Relaxed))
@@ -66,22 +66,22 @@ impl Seen<'_> {
 
 type Field = (&'static str, fn(&Seen<'_>) -> String);
 
-/// How a section is written.
+/// A section's contents.
 enum Body {
-    /// Fields, one a line.
+    /// One field per line.
     Fields(&'static [Field]),
-    /// The same, and lines that are there at times.
+    /// Fixed fields, followed by optional lines.
     FieldsAnd(&'static [Field], fn(&Seen<'_>, &mut String)),
-    /// Lines of its own.
+    /// Custom lines.
     Lines(fn(&Seen<'_>, &mut String)),
 }
 
 struct Section {
-    /// What it is asked by.
+    /// The section's name as an `INFO` argument.
     name: &'static str,
     /// Its heading.
     title: &'static str,
-    /// Whether it is shown when nothing is asked for.
+    /// Whether `INFO` without arguments includes it.
     by_default: bool,
     body: Body,
 }
@@ -146,13 +146,13 @@ const SECTIONS: &[Section] = &[
     },
 ];
 
-/// Shown to those who name the modules, too.
+/// Also included in `INFO modules`.
 const SEARCH: &str = "search";
 
-/// Shown only to those who name it, as is the section for metrics.
+/// Included only if requested by name, like the metrics section.
 const DEBUG: &str = "debug";
 
-/// The sections asked for (none: those shown by default), as `INFO` replies them.
+/// Renders the requested sections, or the default ones if none are requested.
 pub(crate) fn render(node: &Arc<Node>, asked: &[String]) -> String {
     let has = |name: &str| asked.iter().any(|asked| asked == name);
     let everything = has("all") || has("everything");
@@ -165,7 +165,7 @@ pub(crate) fn render(node: &Arc<Node>, asked: &[String]) -> String {
         lifetimes: OnceCell::new(),
     };
     if everything || by_default || has("memory") {
-        // Before anything is made for the reply.
+        // Sample before allocating the reply.
         node.note_memory(seen.memory().allocated);
     }
     let mut out = String::new();
@@ -202,7 +202,8 @@ fn write_fields(fields: &[Field], seen: &Seen<'_>, out: &mut String) {
     }
 }
 
-/// When certificates end, and while a shutdown waits for replicas.
+/// Optional fields: the certificate's expiry time, and the time left while a shutdown waits for
+/// replicas.
 fn at_times(seen: &Seen<'_>, out: &mut String) {
     if let Some(expires) = seen.node.security.expires() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
@@ -267,7 +268,7 @@ const ROUNDS: &[Field] = &[
     ("eventloop_duration_cron_sum", |seen| seen.node.stats.rounds().timer_micros.to_string()),
     ("eventloop_duration_max", |seen| seen.node.stats.rounds().longest_micros.to_string()),
     ("eventloop_cmd_per_cycle_max", |seen| {
-        // On the average: nobody looks at every batch.
+        // Approximated by the mean, since batches are not measured individually.
         (seen.totals().commands / seen.totals().reads.max(1)).max(1).to_string()
     }),
 ];
@@ -317,7 +318,7 @@ fn dataset(seen: &Seen<'_>) -> u64 {
     seen.node.keyspace.memory_used().min(seen.memory().allocated)
 }
 
-/// Memory of the interpreters.
+/// Memory used by the Lua interpreters.
 fn machines(seen: &Seen<'_>) -> u64 {
     seen.node.scripts.memory.load(Ordering::Relaxed) as u64
 }
@@ -326,7 +327,7 @@ fn texts_of_functions(seen: &Seen<'_>) -> u64 {
     seen.node.scripts.functions.load().texts().map(|text| text.len() as u64).sum()
 }
 
-/// Memory of what scripts and functions were made from.
+/// Memory used by the source code of scripts and functions.
 fn texts(seen: &Seen<'_>) -> u64 {
     seen.node.scripts.counts().1 as u64 + texts_of_functions(seen)
 }
@@ -414,7 +415,7 @@ fn difference(more: u64, less: u64) -> String {
     (more as i64 - less as i64).to_string()
 }
 
-/// The save that is under way.
+/// Formats a property of the save in progress, if any.
 fn saving(seen: &Seen<'_>, tell: fn(&Begun) -> String) -> Option<String> {
     seen.node.saves.state().running.as_ref().map(tell)
 }
@@ -429,7 +430,7 @@ fn persistence(seen: &Seen<'_>, out: &mut String) {
     }
 }
 
-/// Shown while data are loaded.
+/// Fields shown only while loading.
 const LOADING: &[Field] = &[
     ("loading_start_time", |seen| (seen.node.loading.now().begun_ms / 1000).to_string()),
     ("loading_total_bytes", |seen| seen.node.loading.now().bytes_total.to_string()),
@@ -658,7 +659,7 @@ fn error_stats(seen: &Seen<'_>, out: &mut String) {
     }
 }
 
-/// What `/metrics` tells and no other section: some of it is the reply of other commands.
+/// Fields that `/metrics` needs and no other section has. Some mirror other commands' replies.
 fn for_metrics(seen: &Seen<'_>, out: &mut String) {
     let (node, live) = (seen.node, seen.node.live.load());
     let mut line = |name: &str, value: &dyn std::fmt::Display| {

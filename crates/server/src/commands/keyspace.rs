@@ -1,5 +1,5 @@
-//! Commands about all keys of a database: they go slot by slot, or take the whole keyspace in the
-//! one instant of the worker barrier.
+//! Commands on whole databases. They iterate slot by slot, or act atomically under the worker
+//! barrier.
 
 use slotward_commands::{Arg, CmdError, Command, Databases, Flags, Group, Reach};
 use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
@@ -10,15 +10,15 @@ use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, No
 use crate::node::Node;
 use crate::persistence::saves;
 
-/// Slots that a command over all of them goes through before other connections of its worker have a turn.
+/// Slots that a whole-keyspace command processes before yielding to the worker's other connections.
 pub(super) const SLOTS_PER_TURN: usize = 64;
-/// Keys whose time has come that a scan removes on its way through a slot, as if it had met them.
+/// Maximum number of expired keys that a scan removes per slot, as if it had accessed them.
 pub(super) const EXPIRED_PER_SLOT: usize = 64;
 const FLUSH_ARGS: &[Arg] =
     &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
         .optional()];
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::READ.and(Flags::FAST),
                 Group::Server,
                 "1.0.0",
-                "Tells how many keys the database has.",
+                "Counts the keys in the current database.",
             )
             .with_tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         },
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             Flags::READ.and(Flags::TOUCHES_ARBITRARY_KEYS),
             Group::Generic,
             "1.0.0",
-            "Picks a key at random.",
+            "Returns a random key.",
         )
         .with_tips(&[
             "request_policy:all_shards",
@@ -80,7 +80,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::WRITE.and(Flags::WHOLE_DATABASES).and(Flags::AUDITED),
                 Group::Server,
                 "1.0.0",
-                "Removes all keys of all databases.",
+                "Removes all keys in all databases.",
             )
             .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         },
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::WRITE.and(Flags::WHOLE_DATABASES).and(Flags::AUDITED),
                 Group::Server,
                 "1.0.0",
-                "Removes all keys of the database.",
+                "Removes all keys in the current database.",
             )
             .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         },
@@ -126,7 +126,7 @@ fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The first slot from this one on that holds keys of the database for all to see.
+/// The first slot at or after `from` with visible keys in `db`.
 pub(super) fn next_shown_slot(node: &Node, db: DbIndex, from: Slot) -> Option<Slot> {
     node.moves.next_shown_slot(node.keyspace, db, from)
 }
@@ -166,7 +166,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// A slot with keys, if there is one, and a random number to choose one of them.
+/// Returns a random non-empty slot, if any, and a random number for choosing a key in it.
 fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
     let (start, random) = {
         let mut source = call.worker.random.borrow_mut();
@@ -177,7 +177,7 @@ fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
     Some((next(start).or_else(|| next(Slot::ZERO))?, random))
 }
 
-/// `RANDOMKEY` where the first slot that is tried is free and has nothing to remove.
+/// The fast path of `RANDOMKEY`, for when the first slot tried is unlocked and has no expired keys.
 fn randomkey_at_once(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     let Some((slot, random)) = random_slot(call) else {
         call.reply.null();
@@ -197,7 +197,7 @@ fn randomkey_at_once(call: &mut NodeCall<'_>) -> Option<CommandResult> {
 fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let db = call.conn.db;
-        // A slot may turn out to hold only keys whose time has come; then another one is tried.
+        // Retry if the slot holds only expired keys.
         for _ in 0..100 {
             let Some((slot, random)) = random_slot(call) else { break };
             let key = call
@@ -216,7 +216,7 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// The data are always freed in the background; both words are understood.
+/// Accepts `ASYNC` and `SYNC`, but memory is always freed in the background.
 fn flush_words(call: &NodeCall<'_>) -> CommandResult {
     match call.argv.len() {
         1 => Ok(()),

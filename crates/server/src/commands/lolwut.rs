@@ -1,4 +1,4 @@
-//! `LOLWUT`: something to look at.
+//! `LOLWUT`: generative art.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use super::row;
 use crate::REDIS_VERSION;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
     Command {
         args: &[
@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
             Flags::READ.and(Flags::FAST),
             Group::Server,
             "5.0.0",
-            "Draws something.",
+            "Draws a random pattern and shows the version.",
         )
     },
     Handler::Immediate(lolwut),
@@ -49,7 +49,7 @@ fn lolwut(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Two waves that meet: where they add up to much, a slot is taken.
+/// Draws the interference pattern of two waves. Higher amplitudes are darker.
 fn picture(width: usize, height: usize, seed: u64) -> String {
     const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
     let part = |shift: u32| f64::from((seed >> shift) as u16) / f64::from(u16::MAX);

@@ -1,4 +1,4 @@
-//! `MEMORY`: what the node's memory is used for.
+//! `MEMORY`: memory usage introspection.
 
 use std::sync::atomic::Ordering;
 
@@ -21,28 +21,28 @@ const fn server(
     row(name, arity, flags, Group::Server, since, summary)
 }
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container("memory", Group::Server, "4.0.0", "Commands about memory."),
+    container("memory", Group::Server, "4.0.0", "Inspects memory usage."),
     &[
         NodeCommand::new(
             Command {
                 keys: &[Keys::at(2, Access::PEEK)],
                 args: &[Arg::key("key"), Arg::integer("count").token("SAMPLES").optional()],
                 complexity: "O(N) in the number of samples",
-                ..server("usage", -3, Flags::READ, "4.0.0", "Estimates the memory of a key.")
+                ..server("usage", -3, Flags::READ, "4.0.0", "Estimates a key's size in bytes.")
             },
             Handler::Async(usage),
         ),
         NodeCommand::new(
-            server("purge", 2, Flags::NONE, "4.0.0", "Gives free memory back to the system.")
+            server("purge", 2, Flags::NONE, "4.0.0", "Releases unused memory to the OS.")
                 .with_tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
             Handler::Immediate(purge),
         ),
         NodeCommand::new(
             Command {
                 complexity: "O(N) in the number of keys, some at a time",
-                ..server("doctor", 2, Flags::NONE, "4.0.0", "Names who holds much of the memory.")
+                ..server("doctor", 2, Flags::NONE, "4.0.0", "Reports large memory consumers.")
             }
             .with_tips(&[
                 "nondeterministic_output",
@@ -52,17 +52,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(doctor),
         ),
         NodeCommand::new(
-            server("stats", 2, Flags::NONE, "4.0.0", "Tells what memory is used for.").with_tips(
-                &[
+            server("stats", 2, Flags::NONE, "4.0.0", "Returns a memory usage breakdown.")
+                .with_tips(&[
                     "nondeterministic_output",
                     "request_policy:all_shards",
                     "response_policy:special",
-                ],
-            ),
+                ]),
             Handler::Immediate(stats),
         ),
         NodeCommand::new(
-            server("malloc-stats", 2, Flags::NONE, "4.0.0", "Shows the allocator's statistics.")
+            server("malloc-stats", 2, Flags::NONE, "4.0.0", "Returns allocator statistics.")
                 .with_tips(&[
                     "nondeterministic_output",
                     "request_policy:all_shards",
@@ -115,11 +114,11 @@ fn help(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A figure of `MEMORY STATS`.
+/// A value in the `MEMORY STATS` reply.
 enum Figure {
     Bytes(u64),
     Ratio(f64),
-    /// Of a database: what leads to its keys.
+    /// A database's hash table overhead.
     Tables(u64),
 }
 
@@ -132,7 +131,7 @@ impl Figure {
                 reply.map(2);
                 reply.bulk(b"overhead.hashtable.main");
                 reply.integer(*bytes as i64);
-                // When a key ends stands with the key.
+                // Expiry times are stored inline with the keys.
                 reply.bulk(b"overhead.hashtable.expires");
                 reply.integer(0);
             }
@@ -140,10 +139,10 @@ impl Figure {
     }
 }
 
-/// Slots whose tables are measured; others are taken to be like these.
+/// The number of slots sampled. The rest are extrapolated.
 const MEASURED_SLOTS: usize = 1024;
 
-/// Bytes of the tables that lead to the keys of a database.
+/// Estimates a database's hash table overhead in bytes.
 fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
     let keyspace = call.node.keyspace;
     let slots: Vec<_> = keyspace.used_slots(db).collect();
@@ -178,12 +177,12 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         ("total.allocated", Bytes(seen.allocated)),
         ("startup.allocated", Bytes(node.memory_at_start)),
         ("replication.backlog", Bytes(node.replication.memory_bytes())),
-        // A data set goes from the socket into the keyspace.
+        // A full sync loads directly from the socket into the keyspace.
         ("replica.fullsync.buffer", Bytes(0)),
         ("clients.slaves", Bytes(if has_replicas { node.replica_bytes() } else { 0 })),
         ("clients.normal", Bytes(clients)),
         ("cluster.links", Bytes(node.pubsub.links.waiting_bytes() as u64)),
-        // The file is written out of the replication log.
+        // The AOF is written directly from the replication log.
         ("aof.buffer", Bytes(0)),
         ("lua.caches", Bytes(node.scripts.counts().1 as u64)),
         ("functions.caches", Bytes(functions)),
@@ -216,7 +215,7 @@ fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-/// What the allocator has, and what is lost on the way from there to the process.
+/// Allocator statistics, fragmentation and RSS overhead.
 fn of_allocator(seen: &memory::Usage) -> [(&'static str, Figure); 12] {
     use Figure::{Bytes, Ratio};
     [

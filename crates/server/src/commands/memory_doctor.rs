@@ -1,4 +1,4 @@
-//! `MEMORY DOCTOR`: who holds the node's memory, and what helps.
+//! `MEMORY DOCTOR`: reports the largest memory consumers, with advice.
 
 use std::sync::atomic::Ordering;
 
@@ -10,22 +10,22 @@ use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::platform::memory::{self, human};
 use crate::services::clients::Crowd;
 
-/// Whoever holds less than one of so many bytes is not mentioned.
+/// Consumers below the used memory divided by this are not reported.
 const PARTS: u64 = 10;
-/// Nor whoever holds less than this.
+/// Minimum size of a reported consumer.
 const BYTES_MIN: u64 = 1 << 20;
-/// With fewer bytes than this beyond those at the start there is nothing to say.
+/// Minimum memory growth since startup for producing a report.
 const USED_MIN: u64 = 5 << 20;
-/// More scripts than this are a sign that values are written into them.
+/// More cached scripts than this suggest that values are interpolated into their source.
 const SCRIPTS_MAX: usize = 1000;
-/// A client with more than this in the mean is one that does not read, or sends too much at once.
+/// A higher mean buffer size suggests clients that do not read replies or send too much at once.
 const CLIENT_BYTES_MAX: u64 = 200 << 10;
-/// Keys looked at while their slot is held.
+/// Keys scanned per acquisition of a slot's lock.
 const KEYS_AT_ONCE: usize = 256;
-/// Looks before other connections of the worker have a turn.
+/// Batches scanned before yielding to the worker's other connections.
 const LOOKS_PER_TURN: usize = 16;
 
-/// What the node holds.
+/// The node's memory usage by consumer.
 struct Findings {
     usage: memory::Usage,
     peak: u64,
@@ -33,9 +33,9 @@ struct Findings {
     replica_bytes: u64,
     backlog_bytes: u64,
     scripts: usize,
-    /// Texts of scripts and functions, and the interpreters with what they keep.
+    /// Script and function source code, plus interpreter memory.
     script_bytes: u64,
-    /// Removed values that a thread has yet to free.
+    /// Deleted values waiting to be freed in the background.
     unfreed: u64,
     largest: Option<LargeKey>,
 }
@@ -46,7 +46,7 @@ struct LargeKey {
     bytes: usize,
 }
 
-/// What stands first, and what is said of it if it is so.
+/// A finding's title, and a check that returns its message if it applies.
 type Finding = (&'static str, fn(&Findings) -> Option<String>);
 
 const FINDINGS: &[Finding] = &[
@@ -55,8 +55,7 @@ const FINDINGS: &[Finding] = &[
             let name = key.name[..key.name.len().min(100)].escape_ascii();
             let (bytes, db) = (human(key.bytes as u64), key.db.0);
             format!(
-                "\"{name}\" in database {db} holds {bytes}. It cannot be spread over shards: several \
-                 smaller keys can."
+                "\"{name}\" in database {db} holds {bytes}. Split it into smaller keys to spread it over shards."
             )
         })
     }),
@@ -65,7 +64,7 @@ const FINDINGS: &[Finding] = &[
         let is_much = seen.is_much(bytes) || bytes / seen.clients.all.max(1) > CLIENT_BYTES_MAX;
         is_much.then(|| {
             format!(
-                "{} connections hold {}, of which the one with id={id} has {}. client-output-buffer-limit \
+                "{} connections hold {}, and the largest, id={id}, has {}. client-output-buffer-limit \
                  and maxmemory-clients set limits.",
                 seen.clients.all,
                 human(bytes),
@@ -76,7 +75,7 @@ const FINDINGS: &[Finding] = &[
     ("Replica buffers", |seen| {
         seen.is_much(seen.replica_bytes).then(|| {
             format!(
-                "{} wait for replicas, which are slower than the writes or far away.",
+                "{} are buffered for replicas that are slow or have high latency.",
                 human(seen.replica_bytes)
             )
         })
@@ -84,8 +83,7 @@ const FINDINGS: &[Finding] = &[
     ("Replication backlog", |seen| {
         seen.is_much(seen.backlog_bytes).then(|| {
             format!(
-                "It holds {}, so that replicas that were away need no full copy. repl-backlog-size sets \
-                 how much.",
+                "It holds {}, so that reconnecting replicas need no full sync. repl-backlog-size sets its size.",
                 human(seen.backlog_bytes)
             )
         })
@@ -94,8 +92,8 @@ const FINDINGS: &[Finding] = &[
         let is_much = seen.is_much(seen.script_bytes) || seen.scripts > SCRIPTS_MAX;
         is_much.then(|| {
             format!(
-                "{} scripts and their interpreters hold {}. Values belong into arguments, not into the \
-                 text of a script. SCRIPT FLUSH removes them.",
+                "{} scripts and their interpreters hold {}. Pass values as arguments instead of \
+                 embedding them in scripts. SCRIPT FLUSH clears the cache.",
                 seen.scripts,
                 human(seen.script_bytes)
             )
@@ -104,8 +102,7 @@ const FINDINGS: &[Finding] = &[
     ("Lazy freeing", |seen| {
         (seen.unfreed > 0).then(|| {
             format!(
-                "{} large values that were removed are still being freed: their memory comes back in a \
-                 moment.",
+                "{} large deleted values are still being freed in the background.",
                 seen.unfreed
             )
         })
@@ -114,8 +111,7 @@ const FINDINGS: &[Finding] = &[
         let lost = seen.usage.resident.saturating_sub(seen.usage.allocated);
         (seen.is_much(lost) && lost > seen.usage.allocated / 5 * 2).then(|| {
             format!(
-                "The process has {} more than is in use. MEMORY PURGE gives free pages back; the rest lies \
-                 between values and is used again.",
+                "RSS exceeds used memory by {}. MEMORY PURGE releases free pages; the rest is reused for new values.",
                 human(lost)
             )
         })
@@ -123,7 +119,7 @@ const FINDINGS: &[Finding] = &[
     ("Peak", |seen| {
         (seen.peak > seen.usage.allocated / 2 * 3).then(|| {
             format!(
-                "{} were in use once, and {} are now.",
+                "Usage peaked at {} and is now {}.",
                 human(seen.peak),
                 human(seen.usage.allocated)
             )
@@ -143,9 +139,9 @@ impl Findings {
             .collect();
         let used = human(self.usage.allocated);
         if found.is_empty() {
-            return format!("{used} are in use, and nothing about them needs attention.\n");
+            return format!("{used} are in use, and nothing needs attention.\n");
         }
-        format!("{used} are in use. This is worth a look:\n\n{}", found.concat())
+        format!("{used} are in use. Findings:\n\n{}", found.concat())
     }
 }
 
@@ -158,7 +154,7 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let node = call.node.clone();
         let usage = memory::usage();
         if usage.allocated.saturating_sub(node.memory_at_start) < USED_MIN {
-            let text = "There is little data, so there is nothing to say about its memory.\n";
+            let text = "There is too little data for a memory analysis.\n";
             call.reply.verbatim("txt", text.as_bytes());
             return Ok(());
         }
@@ -182,7 +178,7 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// The key that holds most, if that is more than `least`. Looks at all keys, some at a time.
+/// Returns the largest key if it exceeds `least` bytes. Scans all keys in batches.
 async fn largest_key(call: &mut NodeCall<'_>, least: u64) -> Option<LargeKey> {
     let keyspace = call.node.keyspace;
     if keyspace.memory_used() < least {
@@ -218,7 +214,7 @@ mod tests {
 
     const MB: u64 = 1 << 20;
 
-    /// A node with 100 MB in use, of which nobody holds much.
+    /// A node that uses 100 MB and has no large consumer.
     fn sound() -> Findings {
         let usage = memory::Usage {
             allocated: 100 * MB,
@@ -254,14 +250,14 @@ mod tests {
             (
                 |seen| seen.clients.memory_bytes = 20 * MB,
                 "Client buffers",
-                "20.00M, of which the one with id=7",
+                "20.00M, and the largest, id=7",
             ),
             (|seen| seen.replica_bytes = 20 * MB, "Replica buffers", "20.00M"),
             (|seen| seen.backlog_bytes = 20 * MB, "Replication backlog", "20.00M"),
             (|seen| seen.scripts = 5000, "Scripts", "5000 scripts"),
-            (|seen| seen.unfreed = 2, "Lazy freeing", "2 large values"),
-            (|seen| seen.usage.resident = 150 * MB, "Fragmentation", "50.00M more"),
-            (|seen| seen.peak = 200 * MB, "Peak", "200.00M were in use once"),
+            (|seen| seen.unfreed = 2, "Lazy freeing", "2 large deleted values"),
+            (|seen| seen.usage.resident = 150 * MB, "Fragmentation", "by 50.00M"),
+            (|seen| seen.peak = 200 * MB, "Peak", "peaked at 200.00M"),
         ];
         assert!(!sound().text().contains(" * "), "{}", sound().text());
         for (change, name, detail) in changes {

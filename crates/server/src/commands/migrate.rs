@@ -1,4 +1,4 @@
-//! `MIGRATE`: keys move to another server, which may be a Redis.
+//! `MIGRATE`: moves keys to another server, which may be Redis.
 
 mod target;
 mod transfer;
@@ -13,7 +13,7 @@ use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::services::fencing::Token;
 use target::Target;
 
-/// The row.
+/// The command table row.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
     Command {
         name: "migrate",
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
     Handler::Async(migrate),
 )];
 
-/// Where the keys are: one, or after the word `KEYS` if that one is empty.
+/// Finds the key arguments: the single key or, if that is empty, those after `KEYS`.
 fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
     let is_one = argv.get(3).is_some_and(|key| !key.is_empty());
     if is_one {
@@ -74,7 +74,7 @@ fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
                 (index + 1..argv.len()).for_each(found);
                 return true;
             }
-            // A password may be called like an option.
+            // Skip credentials, which may look like options.
             b"AUTH" => 2,
             b"AUTH2" => 3,
             _ => 1,
@@ -89,7 +89,7 @@ fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
 struct Options {
     copies: bool,
     replaces: bool,
-    /// User, if one was named, and password.
+    /// The optional username, and the password.
     login: Option<(Option<Vec<u8>>, Vec<u8>)>,
     keys: Vec<Vec<u8>>,
 }

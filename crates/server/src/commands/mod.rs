@@ -1,4 +1,4 @@
-//! The commands about the node itself: rows and handlers, family by family.
+//! Node-level commands: table rows and handlers, one module per family.
 
 pub(crate) mod backup;
 mod client;
@@ -32,7 +32,7 @@ use slotward_keyspace::DbIndex;
 
 use crate::execution::call::{NodeCall, NodeCommand};
 
-/// All families.
+/// The rows of all command families.
 pub(crate) fn all() -> Vec<&'static [NodeCommand]> {
     vec![
         connection::COMMANDS,
@@ -60,7 +60,7 @@ pub(crate) fn all() -> Vec<&'static [NodeCommand]> {
     ]
 }
 
-/// A row; `arity` is in Redis's notation (negative: at least).
+/// Builds a command table row. `arity` uses Redis's notation: negative means a minimum.
 pub(crate) const fn row(
     name: &'static str,
     arity: i16,
@@ -77,7 +77,7 @@ pub(crate) const fn row(
     Command { name, arity, flags, group, since, summary, run: Run::Node, ..Command::BLANK }
 }
 
-/// The row of a command that needs a second word.
+/// Builds the row of a container command, which requires a subcommand.
 pub(crate) const fn container(
     name: &'static str,
     group: Group,
@@ -87,14 +87,14 @@ pub(crate) const fn container(
     Command { run: Run::Container, ..row(name, -2, Flags::NONE, group, since, summary) }
 }
 
-/// Allowed while data are loaded or stale.
+/// Allowed while loading and on a stale replica.
 pub(crate) const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
-/// About the connection or the node; not for scripts.
+/// A connection or node command; not allowed in scripts.
 pub(crate) const NODE: Flags = ANYTIME.and(Flags::NOSCRIPT);
-/// For operators.
+/// An administrative command.
 pub(crate) const ADMIN: Flags = NODE.and(Flags::ADMIN);
 
-/// A database's number as an argument gives it.
+/// Parses a database index argument.
 pub(crate) fn db_index(call: &NodeCall<'_>, index: usize) -> Result<DbIndex, CmdError> {
     let number = slotward_commands::parse_integer(&call.argv[index])
         .ok_or(CmdError::text("ERR invalid DB index"))?;
@@ -105,7 +105,7 @@ pub(crate) fn db_index(call: &NodeCall<'_>, index: usize) -> Result<DbIndex, Cmd
         .ok_or(CmdError::DbOutOfRange)
 }
 
-/// Writes the lines of a `HELP` subcommand: the forms of a container's subcommands.
+/// Writes the reply of a `HELP` subcommand, one line per entry of `forms`.
 pub(crate) fn help(call: &mut NodeCall<'_>, name: &str, forms: &[&str]) {
     call.reply.array(forms.len() + 1);
     call.reply.simple(&format!("{name} <subcommand> [<arg> ...]. Subcommands are:"));

@@ -1,4 +1,4 @@
-//! `MODULE`: what is an extension elsewhere is built in here, and nothing can be loaded.
+//! `MODULE`: lists the built-in equivalents of Redis modules. Loading is not supported.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
 use slotward_resp::Reply;
@@ -18,9 +18,9 @@ const fn module(
 
 const LOAD: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container("module", Group::Server, "4.0.0", "Commands about extensions."),
+    container("module", Group::Server, "4.0.0", "Inspects the built-in modules."),
     &[
         NodeCommand::new(
             module(
@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 2,
                 Flags::ADMIN.and(Flags::NOSCRIPT),
                 "4.0.0",
-                "Lists the built-in extensions.",
+                "Lists the built-in modules.",
             )
             .with_tips(&["nondeterministic_output_order"]),
             Handler::Immediate(list),
@@ -36,21 +36,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
-                ..module("load", -3, LOAD, "4.0.0", "Refuses to load an extension.")
+                ..module("load", -3, LOAD, "4.0.0", "Fails: modules cannot be loaded.")
             },
             Handler::Immediate(refuse),
         ),
         NodeCommand::new(
             Command {
                 args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
-                ..module("loadex", -3, LOAD, "7.0.0", "Refuses to load an extension.")
+                ..module("loadex", -3, LOAD, "7.0.0", "Fails: modules cannot be loaded.")
             },
             Handler::Immediate(refuse),
         ),
         NodeCommand::new(
             Command {
                 args: &[Arg::string("name")],
-                ..module("unload", 3, LOAD, "4.0.0", "Refuses to unload an extension.")
+                ..module("unload", 3, LOAD, "4.0.0", "Fails: modules cannot be unloaded.")
             },
             Handler::Immediate(refuse),
         ),
@@ -64,8 +64,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ],
 )];
 
-/// Families of commands that others ship as modules: name and version. Clients and test suites look here
-/// for what they may use, so a family is listed when it is complete.
+/// Names and versions of the command families that Redis ships as modules. Clients and test suites
+/// use this for feature detection, so a family is listed only when complete.
 pub(crate) const BUILT_IN: &[(&str, i64)] = &[
     ("vectorset", 1),
     ("bf", 20_802),
@@ -79,7 +79,7 @@ fn list(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Replies what is built in, as `MODULE LIST` and `HELLO` tell it.
+/// Writes the module list for `MODULE LIST` and `HELLO`.
 pub(crate) fn reply_built_in(reply: &mut Reply) {
     reply.array(BUILT_IN.len());
     for (name, version) in BUILT_IN {

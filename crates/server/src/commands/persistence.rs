@@ -8,7 +8,7 @@ use crate::persistence::saves;
 
 const OPERATOR: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 ANYTIME.and(Flags::FAST),
                 Group::Server,
                 "1.0.0",
-                "Tells when the last snapshot was written.",
+                "Returns the Unix time of the last snapshot.",
             )
             .with_tips(&["nondeterministic_output"])
         },
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
 ];
 
-/// Others go on being served: only who asked waits.
+/// Blocks only the calling client.
 fn save<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         saves::save(call.node).await.map_err(|error| CmdError::Other(error.into()))?;
@@ -74,13 +74,13 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             _ => return Err(CmdError::Syntax),
         }
         if call.held.is_some() {
-            // Inside a transaction it cannot wait for its moment, which comes right after.
+            // A snapshot cannot start inside a transaction, so schedule it for right after.
             if call.node.saves.state().running.is_some() {
                 return Err(CmdError::text("ERR Background save already in progress"));
             }
             let node = call.node.clone();
             call.node.spawn_on_applier(move |_| async move {
-                // What stands in its way has been said in the log.
+                // Any error has already been logged.
                 let _said = saves::begin(&node).await;
             });
             call.reply.simple("Background saving scheduled");

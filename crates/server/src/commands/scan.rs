@@ -1,7 +1,8 @@
-//! Walks through the keys of a node (`SCAN`), and of a cluster (`CLUSTERSCAN`).
+//! Key iteration on a node (`SCAN`) and across a cluster (`CLUSTERSCAN`).
 //!
-//! Both go slot by slot. A place in a slot is what the keyspace makes of it: it stays good while the
-//! table grows and shrinks, and only there, for tables of another process are in another order.
+//! Both iterate slot by slot. A position within a slot is an opaque keyspace cursor. It stays valid
+//! across table resizes, but only in this process, since other processes order their tables
+//! differently.
 
 use std::sync::OnceLock;
 
@@ -15,7 +16,7 @@ use super::keyspace::{EXPIRED_PER_SLOT, next_shown_slot};
 use super::row;
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 
-/// Bits of a `SCAN` cursor that name the slot.
+/// The number of `SCAN` cursor bits that hold the slot.
 const SLOT_BITS: u32 = 14;
 
 const _: () = assert!(1 << SLOT_BITS == Slot::COUNT as u32);
@@ -24,7 +25,7 @@ const MATCH: Arg = Arg::pattern("pattern").token("MATCH").optional();
 const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 const TYPE: Arg = Arg::string("type").token("TYPE").optional();
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
@@ -36,7 +37,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::READ,
                 Group::Generic,
                 "2.8.0",
-                "Lists some keys, and where to go on.",
+                "Returns a batch of keys and the next cursor.",
             )
             .with_tips(&[
                 "nondeterministic_output",
@@ -48,7 +49,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            // No key, but routed like one: a cursor carries the tag of the slot where it stands.
+            // Not a key, but routed like one: the cursor contains its current slot's hash tag.
             keys: &[Keys::at(1, Access::NOT_KEY)],
             args: &[
                 Arg::string("cursor"),
@@ -65,14 +66,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Flags::READ,
                 Group::Generic,
                 "9.1.0",
-                "Lists some keys of a cluster, and where to go on. Of Valkey.",
+                "Returns a batch of the cluster's keys and the next cursor (Valkey command).",
             )
         },
         Handler::Async(clusterscan),
     ),
 ];
 
-/// What was asked for.
+/// The parsed scan options.
 struct Scan {
     pattern: Option<Vec<u8>>,
     count: usize,
@@ -118,16 +119,16 @@ impl Scan {
     }
 }
 
-/// What has been found so far.
+/// The results collected so far.
 #[derive(Default)]
 struct Found {
     keys: Vec<Vec<u8>>,
-    /// How many keys were looked at.
+    /// The number of keys examined.
     visited: usize,
 }
 
-/// Looks at keys of a slot from a place on, until there are enough; where to go on, 0 at its end.
-/// `None` if `may_look` forbids it, asked while the slot is held.
+/// Scans a slot from `position` until `count` keys are examined. Returns the next position (0 at
+/// the end), or `None` if `may_read`, checked under the slot's lock, is false.
 async fn walk(
     call: &mut NodeCall<'_>,
     scan: &Scan,
@@ -136,7 +137,7 @@ async fn walk(
     may_look: impl Fn(&NodeCall<'_>) -> bool,
 ) -> Option<u64> {
     let db: DbIndex = call.conn.db;
-    // All of the slot that may still be shown is looked at under one lock.
+    // Check ownership and scan under a single lock acquisition.
     call.in_slot(slot, db, |view, call| {
         if !may_look(call) {
             return None;
@@ -190,7 +191,7 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 }
             }
             let walked = walk(call, &scan, (slot, place), &mut found, |_| true).await;
-            place = walked.expect("nothing was forbidden");
+            place = walked.expect("every slot is readable");
             if place == 0 {
                 match after(slot) {
                     Some(next) => slot = next,
@@ -207,14 +208,15 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// A cursor of `CLUSTERSCAN`: whose places it speaks of, the tag of a slot, a place in it.
+/// A `CLUSTERSCAN` cursor: a process fingerprint, a slot's hash tag, and a position in that slot.
 struct ClusterCursor<'a> {
     fingerprint: &'a str,
     place: u64,
 }
 
 impl<'a> ClusterCursor<'a> {
-    /// Reads `fingerprint-{tag}-place`. The slot follows from the text as a whole, as its routing does.
+    /// Parses `fingerprint-{tag}-position`. The slot is the hash slot of the whole text, as in
+    /// routing.
     fn parse(text: &'a [u8]) -> Option<ClusterCursor<'a>> {
         let text = std::str::from_utf8(text).ok()?;
         let (rest, place) = text.rsplit_once('-')?;
@@ -223,7 +225,7 @@ impl<'a> ClusterCursor<'a> {
         (!fingerprint.is_empty() && !tag.is_empty()).then_some(ClusterCursor { fingerprint, place })
     }
 
-    /// Writes one; at the beginning of a slot every node's places are the same.
+    /// Formats a cursor. Position 0 is valid on every node, so it needs no fingerprint.
     fn text(fingerprint: &str, slot: Slot, place: u64) -> String {
         let tag = std::str::from_utf8(tag_of(slot)).expect("tags are letters and digits");
         let fingerprint = if place == 0 { "0" } else { fingerprint };
@@ -231,15 +233,15 @@ impl<'a> ClusterCursor<'a> {
     }
 }
 
-/// Tells apart processes whose tables are in different orders. Never `0`.
+/// Distinguishes processes with different table orders. Never `0`.
 fn fingerprint(call: &NodeCall<'_>) -> String {
-    // Hashes are seeded at the start, and all places follow from hashes.
+    // Positions depend on the hash seed, which is chosen at startup.
     format!("{:x}", call.node.keyspace.key(b"places").hash | 1)
 }
 
 const TAG_LEN: usize = 3;
 
-/// A text that hashes to the slot, the same on every node.
+/// A hash tag for the slot, identical on every node.
 fn tag_of(slot: Slot) -> &'static [u8] {
     static TAGS: OnceLock<Vec<[u8; TAG_LEN]>> = OnceLock::new();
     let tags = TAGS.get_or_init(|| {
@@ -268,15 +270,14 @@ fn tag_of(slot: Slot) -> &'static [u8] {
     &tags[slot.index()]
 }
 
-/// The only slot whose keys a pattern can match, if there is one: it has a tag without wildcards,
-/// or none at all.
+/// The only slot that a pattern can match, if it has a literal hash tag or no wildcards at all.
 fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
     let mut tag_start = None;
     for (index, byte) in pattern.iter().enumerate() {
         match byte {
             b'*' | b'?' | b'[' | b'\\' => return None,
             b'{' if tag_start.is_none() => tag_start = Some(index),
-            // A tag with nothing in it is none; then the whole key counts.
+            // An empty hash tag is ignored, and the whole key is hashed.
             b'}' if tag_start.is_some_and(|start| start + 1 < index) => break,
             b'}' if tag_start.is_some() => {
                 let rest = &pattern[index..];
@@ -289,7 +290,7 @@ fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
     Some(slot_of(pattern))
 }
 
-/// Whether keys of the slot are to be read here.
+/// Whether this node serves reads of the slot.
 fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
     let map = call.node.slot_map.load();
@@ -302,7 +303,7 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let scan = Scan::parse(call, true)?;
         let only = scan.pattern.as_deref().and_then(slot_of_pattern);
         let nothing = Found::default();
-        // Where both say which slot, they have to agree, or nothing can be found.
+        // If `SLOT` and the pattern imply different slots, nothing can match.
         if let (Some(slot), Some(only)) = (scan.slot, only)
             && slot != only
         {
@@ -328,14 +329,14 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             reply_found(call, &next, &nothing);
             return Ok(());
         }
-        // Places of another order mean nothing here: the slot begins anew.
+        // Another process's position is meaningless here, so restart the slot.
         let mut place = if cursor.fingerprint == own { cursor.place } else { 0 };
         let stays = scan.slot.or(only).is_some();
         let mut found = Found::default();
         let next = loop {
             let may_look = |call: &NodeCall<'_>| is_served(call, slot);
             match walk(call, &scan, (slot, place), &mut found, may_look).await {
-                // It went to another node: the client is told there.
+                // The slot has moved. The client's next call is redirected.
                 None => break ClusterCursor::text(&own, slot, 0),
                 Some(0) => {}
                 Some(on) => break ClusterCursor::text(&own, slot, on),
@@ -357,7 +358,7 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// The first slot from one on that has keys here or is another node's.
+/// The first slot at or after `from` that has local keys or is served by another node.
 fn next_of_interest(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
     let used = call.node.keyspace.next_used_slot(call.conn.db, from);
     let mut slot = Some(from);

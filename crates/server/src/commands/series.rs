@@ -1,4 +1,5 @@
-//! `TS.…` about many series: they are found by their labels, slot by slot, and in a cluster on all nodes.
+//! Multi-series `TS.…` commands. They select series by label, slot by slot, and fan out to all
+//! shards in a cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ const fn command(
     }
 }
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         command(
@@ -37,7 +38,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -3,
             "1.0.0",
             SeriesSearch::NEWEST_ARGS,
-            "Returns the newest samples of the time series with some labels.",
+            "Returns the latest sample of each time series that matches a label filter.",
         ),
         Handler::Async(|call| search(call, SeriesForm::Newest)),
     ),
@@ -47,7 +48,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -4,
             "1.0.0",
             SeriesSearch::SAMPLES_ARGS,
-            "Returns samples of the time series with some labels, oldest first, of each or in groups.",
+            "Returns samples of the time series that match a label filter, oldest first, optionally grouped.",
         ),
         Handler::Async(|call| search(call, SeriesForm::Samples)),
     ),
@@ -57,7 +58,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -4,
             "1.4.0",
             SeriesSearch::SAMPLES_ARGS,
-            "Returns samples of the time series with some labels, newest first, of each or in groups.",
+            "Returns samples of the time series that match a label filter, newest first, optionally grouped.",
         ),
         Handler::Async(|call| search(call, SeriesForm::SamplesNewestFirst)),
     ),
@@ -67,7 +68,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -2,
             "1.0.0",
             SeriesSearch::KEYS_ARGS,
-            "Lists the time series with some labels.",
+            "Lists the time series that match a label filter.",
         ),
         Handler::Async(|call| search(call, SeriesForm::Keys)),
     ),
@@ -77,11 +78,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -2,
             "8.10.0",
             SeriesSearch::LABELS_ARGS,
-            "Lists the labels that time series have, or the values of one.",
+            "Lists time series label names, or the values of one label.",
         ),
         Handler::Async(|call| search(call, SeriesForm::Labels)),
     ),
-    // Redis's module has to be told of each change of a cluster, and scripts that set one up do so.
+    // Redis's module must be notified of topology changes, so cluster setup scripts call this.
     NodeCommand::new(
         row(
             "timeseries.refreshcluster",
@@ -89,7 +90,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             Flags::READ,
             Group::TimeSeries,
             "1.6.0",
-            "Does nothing: queries always use the present topology.",
+            "Does nothing: queries always use the current topology.",
         ),
         Handler::Immediate(|call| {
             call.reply.simple("OK");
@@ -135,13 +136,13 @@ impl Question for SeriesSearch {
         let node = call.node.clone();
         let before = served_of(&node, slots);
         let keys = node.keyspace.find_series(call.conn.db, self.matchers());
-        // What was served before and after the index was asked was served meanwhile.
+        // A slot served both before and after the index lookup was served during it.
         let mut slots = served_of(&node, &before);
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
             keys.into_iter().map(|key| (slot_of(&key), key)).collect();
         keys.sort_unstable_by_key(|(slot, _)| *slot);
         let (mut parts, mut gone) = (Vec::new(), SlotRanges::new());
-        // Each master gives its share of what an answer may have.
+        // Each master gets an equal share of the reply size limit.
         let masters = node.slot_map.load().topology().shards.len().max(1);
         let mut bytes_left = call.live.data.string_bytes_max / masters;
         for (turn, of_slot) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
@@ -174,8 +175,8 @@ impl Question for SeriesSearch {
     }
 }
 
-/// What is found at these keys of a slot. `None` if the slot is not served here any more. If there is more than the
-/// bytes that are left, none are.
+/// Reads these series of one slot. Returns `None` if the slot is no longer served here. Sets
+/// `bytes_left` to 0 if the limit is exceeded.
 async fn look_into(
     search: &SeriesSearch,
     call: &mut NodeCall<'_>,
@@ -195,7 +196,7 @@ async fn look_into(
             })
             .await;
         for (key, source) in sources {
-            // It may be in another slot, where there is no cluster.
+            // Outside cluster mode, the source may be in another slot.
             let filling = call.in_slot(slot_of(&source), db, |view, _| {
                 let found = view.key(&source);
                 view.peek_series(&found)?.latest_for(key)

@@ -1,4 +1,4 @@
-//! What the node tells about itself, and its end.
+//! Server introspection commands and `SHUTDOWN`.
 
 use slotward_commands::{
     Arg, CmdError, Command, Flags, Group, Secrets, command_count, command_docs, command_getkeys,
@@ -20,7 +20,8 @@ const fn server(
     row(name, arity, flags, Group::Server, since, summary)
 }
 
-/// `COMMAND` and what belongs to it: clients ask for it when they connect.
+/// The row of `COMMAND` or a subcommand. They are in the connection category because clients call
+/// them on connect.
 const fn of_commands(
     name: &'static str,
     arity: i16,
@@ -30,13 +31,13 @@ const fn of_commands(
     Command { categories: &["connection"], ..server(name, arity, ANYTIME, since, summary) }
 }
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             args: &[Arg::string("section").optional().multiple()],
             categories: &["dangerous"],
-            ..server("info", -1, ANYTIME, "1.0.0", "Describes the node.").with_tips(&[
+            ..server("info", -1, ANYTIME, "1.0.0", "Returns node statistics.").with_tips(&[
                 "nondeterministic_output",
                 "request_policy:all_shards",
                 "response_policy:special",
@@ -45,7 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(info_command),
     ),
     NodeCommand::new(
-        server("time", 1, ANYTIME.and(Flags::FAST), "2.6.0", "Tells the time of the node.")
+        server("time", 1, ANYTIME.and(Flags::FAST), "2.6.0", "Returns the node's Unix time.")
             .with_tips(&["nondeterministic_output"]),
         Handler::Immediate(time),
     ),
@@ -67,24 +68,24 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 -1,
                 ADMIN.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY).and(Flags::AUDITED),
                 "1.0.0",
-                "Ends the node.",
+                "Shuts the node down.",
             )
         },
         Handler::Async(shutdown),
     ),
     NodeCommand {
-        row: of_commands("command", -1, "2.8.13", "Describes the commands.")
+        row: of_commands("command", -1, "2.8.13", "Returns metadata for all commands.")
             .with_tips(&["nondeterministic_output_order"]),
         run: Some(Handler::Immediate(command)),
         subcommands: &[
             NodeCommand::new(
-                of_commands("count", 2, "2.8.13", "Tells how many commands there are."),
+                of_commands("count", 2, "2.8.13", "Returns the number of commands."),
                 Handler::Immediate(command_count_),
             ),
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command-name").optional().multiple()],
-                    ..of_commands("info", -2, "2.8.13", "Describes commands for clients.")
+                    ..of_commands("info", -2, "2.8.13", "Returns command metadata.")
                         .with_tips(&["nondeterministic_output_order"])
                 },
                 Handler::Immediate(command_info_),
@@ -92,7 +93,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command-name").optional().multiple()],
-                    ..of_commands("docs", -2, "7.0.0", "Describes commands for people.")
+                    ..of_commands("docs", -2, "7.0.0", "Returns command documentation.")
                         .with_tips(&["nondeterministic_output_order"])
                 },
                 Handler::Immediate(command_docs_),
@@ -109,7 +110,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Command {
                     args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
                     secrets: Secrets::From(3),
-                    ..of_commands("getkeys", -3, "2.8.13", "Finds the keys of a command.")
+                    ..of_commands("getkeys", -3, "2.8.13", "Returns a command's key arguments.")
                 },
                 Handler::Immediate(command_getkeys_),
             ),
@@ -121,7 +122,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                         "getkeysandflags",
                         -3,
                         "7.0.0",
-                        "Finds the keys of a command and what is done to them.",
+                        "Returns a command's key arguments and their access flags.",
                     )
                 },
                 Handler::Immediate(command_getkeysandflags_),
@@ -137,7 +138,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
     /// Longer than most replies.
     const REPLY_BYTES: usize = 16 << 10;
-    // In use already when it is said how much memory is: who asks again is to be told the same.
+    // Allocate before sampling memory usage, so that consecutive calls report the same value.
     call.reply.buffer_mut().reserve(REPLY_BYTES);
     let sections: Vec<String> =
         (1..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect();
@@ -149,7 +150,7 @@ fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
 fn time(call: &mut NodeCall<'_>) -> CommandResult {
     let mut micros = clock::unix_micros();
     if call.effects.is_scripted() {
-        // As in Redis, the clock stands still until the script counts as busy.
+        // As in Redis, time is frozen until the script counts as busy.
         let first = *call.conn.script_micros.get_or_insert(micros);
         if micros.abs_diff(first) / 1000 <= call.live.settings.busy_reply_threshold {
             micros = first;
@@ -161,7 +162,7 @@ fn time(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The end of the connection is the answer; there is another only if the shutdown is aborted.
+/// On success the connection just closes. A reply is sent only if the shutdown is aborted.
 fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let (mut wish, mut abort) = (Wish::default(), false);

@@ -1,4 +1,4 @@
-//! `CLUSTER SETSLOT`: what `redis-cli` says when it moves slots key by key.
+//! `CLUSTER SETSLOT`, which `redis-cli` uses for key-by-key slot migration.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::node::Node;
 use crate::services::clients::Client;
 
-/// How long it may take until a node is the master that it is to be, and how often it is looked.
+/// Timeout for a node to become master.
 pub(super) const MASTER_PATIENCE: Duration = Duration::from_secs(5);
 const MASTER_PAUSE: Duration = Duration::from_millis(5);
 
@@ -64,7 +64,7 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// Makes the state part of the topology, so that the next master of the shard has it.
+/// Stores the slot's state in the topology, so that the shard's next master inherits it.
 async fn share(node: &Node, by: &Client, slot: Slot, open: Option<Open>) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let topology = map.topology();
@@ -98,7 +98,7 @@ fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
     }
 }
 
-/// A node that has no slots yet becomes the master of a shard: only a master takes keys.
+/// Makes an unassigned node the master of a new shard, since only a master can import keys.
 async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
     let me = node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
     if node.slot_map.load().topology().shard_of(me).is_none() {
@@ -114,7 +114,7 @@ async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// What the slot held here when it left by a move is gone before it comes back.
+/// Waits until any keys left from an earlier move of the slot are deleted.
 async fn emptied(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
     let until = Instant::now() + MASTER_PATIENCE;
     while node.moves.hides(slot) {
@@ -131,7 +131,7 @@ async fn emptied(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// The slot has this master from now on; its keys are there.
+/// Assigns the slot to `to`, after its keys have been migrated.
 async fn give_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let owner = map.topology().shards.values().find(|shard| shard.slots.contains(slot));
@@ -147,7 +147,7 @@ async fn give_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(
     change_cluster(node, by, ClusterChange::GiveSlots { slots: vec![slot], to }).await
 }
 
-/// Has the sentinels decide on a change of the cluster, for a client.
+/// Proposes a cluster change on behalf of a client.
 pub(super) async fn change_cluster(
     node: &Node,
     by: &Client,

@@ -1,4 +1,5 @@
-//! Moving slots whole: `CLUSTER MIGRATESLOTS` and its relatives as Valkey has them, `CLUSTER MIGRATION` as Redis has it.
+//! Atomic slot move commands: Valkey's `CLUSTER MIGRATESLOTS` family and Redis's
+//! `CLUSTER MIGRATION`.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ fn invalid_range() -> CmdError {
     CmdError::text("ERR Invalid or out of range slot")
 }
 
-/// Pairs of slots from one argument up to another.
+/// Parses the arguments in `from..to` as pairs of start and end slots.
 fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, CmdError> {
     let mut slots = SlotRanges::new();
     if from == to || !(to - from).is_multiple_of(2) {
@@ -39,7 +40,7 @@ fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, Cmd
     Ok(slots)
 }
 
-/// Has slots go to a node, which becomes a master if it is in no shard.
+/// Starts moving slots to a node, first making it a master if it is in no shard.
 async fn begin(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Result<(), CmdError> {
     let is_known = || node.slot_map.load().topology().shard_of(to).is_some();
     if !is_known() {
@@ -82,19 +83,19 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
     })
 }
 
-/// Cancels moves; gives how many.
+/// Cancels the matching moves and returns their count.
 async fn cancel(node: &Node, by: &Client, which: impl Fn(&Report) -> bool) -> usize {
     let running = node.moves.reports.all().into_iter();
     let mut count = 0;
     for report in running.filter(|report| report.ended.is_none() && which(report)) {
-        // One that has ended meanwhile cannot be cancelled.
+        // This fails if the move has already finished.
         let cancelled = change_cluster(node, by, ClusterChange::CancelMove(report.id)).await;
         count += usize::from(cancelled.is_ok());
     }
     count
 }
 
-/// `CLUSTER CANCELSLOTMIGRATIONS`: those by which slots leave this node.
+/// `CLUSTER CANCELSLOTMIGRATIONS`: cancels this node's outgoing moves.
 pub(super) fn cancelslotmigrations<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         super::cluster::check_not_held(call)?;
@@ -110,7 +111,7 @@ fn shown(slots: &SlotRanges) -> String {
     slots.ranges().iter().map(range).collect::<Vec<_>>().join(" ")
 }
 
-/// The name of a move that tools may hold on to.
+/// A move's stable external name.
 fn name_of(id: MoveId) -> String {
     format!("{:040x}", id.0)
 }
@@ -201,7 +202,7 @@ async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     let map = call.node.slot_map.load();
     let running = &map.topology().moves.running;
     let begun = running.iter().rev().find(|(_, begun)| begun.slots == slots);
-    // One that has ended already was the last.
+    // If the move has already finished, assume that it was the latest.
     let id = begun.map_or(MoveId(map.topology().moves.ever), |(id, _)| *id);
     call.reply.bulk(name_of(id).as_bytes());
     Ok(())

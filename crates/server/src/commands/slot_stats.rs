@@ -1,4 +1,4 @@
-//! `CLUSTER SLOT-STATS`: what the slots of this shard hold, and what their commands have cost.
+//! `CLUSTER SLOT-STATS`: per-slot key counts and resource usage.
 
 use std::cmp::Reverse;
 use std::ops::RangeInclusive;
@@ -30,24 +30,24 @@ pub(super) const SLOT_STATS_ARGS: &[Arg] = &[Arg::one_of(
     ],
 )];
 
-/// What is told of a slot: its keys; how many bytes they take, if slots are ordered by that, for it has to be
-/// measured; the others with `cluster-slot-stats-enabled`, for they have to be counted.
+/// Per-slot metrics. The key count is always reported. Memory requires a scan, so it is reported
+/// only when sorting by it. The rest require `cluster-slot-stats-enabled`.
 const METRICS: [&str; 5] =
     ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out", "memory-bytes"];
 const KEYS: usize = 0;
 const MEMORY: usize = 4;
 
-/// Entries that are measured before others may have the slot.
+/// Entries measured per acquisition of a slot's lock.
 const MEASURED_AT_ONCE: usize = 1000;
 
 /// A slot and its [`METRICS`].
 type Line = (Slot, [u64; METRICS.len()]);
 
-/// Which slots are told.
+/// Selects the slots to report.
 #[derive(Debug)]
 struct Filter {
     numbers: RangeInclusive<u16>,
-    /// By which metric they are ordered, and whether the least comes first.
+    /// The sort metric, and whether the order is ascending.
     order: Option<(usize, bool)>,
     count: usize,
 }
@@ -99,7 +99,7 @@ fn parse(call: &NodeCall<'_>, is_counted: bool) -> Result<Filter, CmdError> {
     })
 }
 
-/// Puts the lines in the order of a metric. Equal ones stay as they are.
+/// Sorts by a metric. The sort is stable.
 fn rank(lines: &mut [Line], metric: usize, ascending: bool) {
     match ascending {
         true => lines.sort_by_key(|(_, metrics)| metrics[metric]),
@@ -107,7 +107,8 @@ fn rank(lines: &mut [Line], metric: usize, ascending: bool) {
     }
 }
 
-/// How many bytes the slot's keys take. Others come in between, so that a large slot holds nobody up.
+/// Measures the memory used by a slot's keys. Yields between batches, so that a large slot does not
+/// stall other clients.
 async fn measure(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
     let mut total = 0;
     for db in (0..call.node.keyspace.databases()).map(DbIndex) {

@@ -1,4 +1,5 @@
-//! `SLOTWARD`: what sentinels that watch this node say to it over its client port.
+//! `SLOTWARD`: internal commands that sentinels, other nodes and admin tools send to the client
+//! port.
 
 use std::sync::atomic::Ordering;
 
@@ -35,13 +36,13 @@ const GROUP_ARGS: &[Arg] = &[
     Arg::string("sentinel").multiple(),
 ];
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     container(
         "slotward",
         Group::Server,
         "1.0.0",
-        "What sentinels and other nodes say to a node. Internal.",
+        "Internal commands for sentinels, other nodes and admin tools.",
     ),
     &[
         NodeCommand::new(
@@ -57,36 +58,24 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "attend",
                 -6,
-                "Has a node whose settings name no sentinels attend to these.",
+                "Joins the given sentinel group, unless sentinels are configured.",
                 GROUP_ARGS,
             ),
             Handler::Async(attend),
         ),
         NodeCommand::new(
-            sub(
-                "rejoin",
-                -6,
-                "As ATTEND, for a node that is not master of data of its own.",
-                GROUP_ARGS,
-            ),
+            sub("rejoin", -6, "Like ATTEND, but fails on a master with its own data.", GROUP_ARGS),
             Handler::Async(attend),
         ),
         NodeCommand::new(
-            sub(
-                "group",
-                2,
-                "Tells the sentinels' group that decides about this node, and its \
-                 name there.",
-                &[],
-            ),
+            sub("group", 2, "Returns this node's sentinel group and monitored name.", &[]),
             Handler::Async(group),
         ),
         NodeCommand::new(
             sub(
                 "release",
                 4,
-                "Has a node leave sentinels that are gone for good: to \
-                 follow a master, or NO ONE.",
+                "Leaves permanently lost sentinels, and replicates the given master or NO ONE.",
                 &[Arg::string("host"), Arg::string("port")],
             )
             .audited(),
@@ -96,7 +85,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "meet",
                 -4,
-                "Tells a node that another one is to be in its cluster.",
+                "Performs the node-to-node handshake of CLUSTER MEET.",
                 &[
                     Arg::string("node-id"),
                     Arg::string("ip"),
@@ -134,14 +123,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(invite),
         ),
         NodeCommand::new(
-            sub("bus", 2, "Tells another node this one's id and the port of its cluster bus.", &[]),
+            sub("bus", 2, "Returns this node's ID and cluster bus port.", &[]),
             Handler::Immediate(bus),
         ),
         NodeCommand::new(
             sub(
                 "hello",
                 3,
-                "Tells a sentinel who else watches this node.",
+                "Stores a sentinel's hello and returns the other sentinels' hellos.",
                 &[Arg::string("hello")],
             ),
             Handler::Immediate(hello),
@@ -150,7 +139,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "publish",
                 4,
-                "Sends what another node has published to those who listen here.",
+                "Delivers a message from another node to local subscribers.",
                 &[Arg::string("channel"), Arg::string("message")],
             ),
             Handler::Immediate(publish),
@@ -159,7 +148,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "spublish",
                 4,
-                "As PUBLISH, for a shard channel.",
+                "Like PUBLISH, for a shard channel.",
                 &[Arg::string("shardchannel"), Arg::string("message")],
             ),
             Handler::Immediate(spublish),
@@ -170,7 +159,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 ..sub(
                     "ask",
                     -6,
-                    "Answers another node's question about slots that are served here.",
+                    "Runs another node's fan-out query on the local slots.",
                     &[
                         Arg::string("kind"),
                         Arg::integer("db"),
@@ -185,7 +174,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "takeslots",
                 7,
-                "Begins to send slots that move here.",
+                "Opens the stream of an incoming slot move.",
                 &[
                     Arg::integer("move"),
                     Arg::integer("epoch"),
@@ -209,8 +198,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                     ADMIN,
                     Group::Server,
                     "1.0.0",
-                    "Tells the settings that all nodes share, sets some (name, value, …) or \
-                     unsets them.",
+                    "Returns, sets (name, value, …) or unsets cluster-wide settings.",
                 )
                 .audited()
             },
@@ -220,7 +208,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "backup",
                 3,
-                "Tells a node that there is a backup of this moment, for INFO.",
+                "Records the time of the last backup, for INFO.",
                 &[Arg::integer("unix-time-seconds")],
             ),
             Handler::Immediate(super::backup::note_time),
@@ -235,7 +223,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(super::backup::export),
         ),
         NodeCommand::new(
-            sub("status", 2, "Tells what the node's sentinels know of all nodes, as JSON.", &[]),
+            sub("status", 2, "Returns the sentinels' view of all nodes, as JSON.", &[]),
             Handler::Async(status),
         ),
         NodeCommand::new(
@@ -263,7 +251,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "takeover",
                 2,
-                "Promotes this node, also from outside the in-sync set. \
+                "Promotes this node, even from outside the in-sync set. \
                  Writes that it lacks are lost.",
                 &[],
             )
@@ -287,8 +275,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "history",
                 -2,
-                "Tells what happened to the cluster, as a JSON array: since a moment (milliseconds \
-                 since 1970), the last so many events.",
+                "Returns the cluster history as a JSON array, optionally limited by start time \
+                 (Unix milliseconds) and count.",
                 &[
                     Arg::integer("milliseconds").token("SINCE").optional(),
                     Arg::integer("events").token("COUNT").optional(),
@@ -300,8 +288,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             sub(
                 "times",
                 3,
-                "Has a master tell the time in its log for so long, as `slotward \
-                 backup --follow` needs it.",
+                "Enables timestamps in a master's replication log for the given time, for `slotward backup --follow`.",
                 &[Arg::integer("seconds")],
             ),
             Handler::Immediate(super::backup::times),
@@ -321,7 +308,7 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             _ => search::answer(call)
                 .await
-                .unwrap_or_else(|| Err(CmdError::text("ERR Such questions are not known here"))),
+                .unwrap_or_else(|| Err(CmdError::text("ERR Unknown query type"))),
         }
     })
 }
@@ -462,7 +449,7 @@ fn met<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// Answers with the version that is in force here, names and values.
+/// Replies with the version in effect on this node, and the names and values.
 fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let words: Vec<String> = call.argv.from(3).iter().map(text_of).collect();

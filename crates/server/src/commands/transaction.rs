@@ -11,10 +11,10 @@ use crate::services::clients::mark;
 
 const FLAGS: Flags = NODE.and(Flags::FAST).and(Flags::ALLOW_BUSY).and(Flags::NOT_QUEUED);
 
-/// Rows of the family.
+/// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
-        row("multi", 1, FLAGS, Group::Transactions, "1.2.0", "Begins to queue commands."),
+        row("multi", 1, FLAGS, Group::Transactions, "1.2.0", "Opens a transaction."),
         Handler::Immediate(multi),
     ),
     NodeCommand::new(
@@ -24,12 +24,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NODE.and(Flags::SKIP_SLOWLOG).and(Flags::NOT_QUEUED).and(Flags::RUNS_QUEUE),
             Group::Transactions,
             "1.2.0",
-            "Runs the queued commands as one.",
+            "Runs the queued commands atomically.",
         ),
         Handler::Immediate(exec),
     ),
     NodeCommand::new(
-        row("discard", 1, FLAGS, Group::Transactions, "2.0.0", "Forgets the queued commands."),
+        row("discard", 1, FLAGS, Group::Transactions, "2.0.0", "Drops the queued commands."),
         Handler::Immediate(discard),
     ),
     NodeCommand::new(
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 FLAGS,
                 Group::Transactions,
                 "2.2.0",
-                "Makes EXEC do nothing if one of the keys has changed by then.",
+                "Aborts the next EXEC if any of the keys changes before it.",
             )
         },
         Handler::Async(watch),
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             FLAGS.without(Flags::NOT_QUEUED),
             Group::Transactions,
             "2.2.0",
-            "Forgets the watched keys.",
+            "Stops watching all keys.",
         ),
         Handler::Immediate(unwatch),
     ),
@@ -109,7 +109,8 @@ fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 continue;
             }
             let key = keyspace.key(bytes);
-            // A key whose time has come goes now: that it is gone later is no change then.
+            // Delete an already expired key now, so that its later removal does not count as a
+            // change.
             call.in_slot(key.slot, db, |view, _| view.exists(&key)).await;
             let (_inside, guard) = call.worker.lock(key.slot).await;
             call.conn.watched.watch(db, bytes, || keyspace.watch(&guard, db, &key));

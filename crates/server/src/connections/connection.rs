@@ -1,8 +1,8 @@
-//! A connection: reads, executes what is complete, writes, waits; and nothing else in between.
+//! The connection loop: read, execute complete commands, write, wait.
 //!
-//! An idle connection owns no buffers: the worker lends them for the length of a batch. What is
-//! left of a batch, an incomplete command, moves to a buffer of the connection's own. Replies of a
-//! batch are written at once; while the socket is full, nothing more is read.
+//! An idle connection owns no buffers: the worker lends them for one batch. A trailing partial
+//! command is moved to a per-connection buffer. A batch's replies are written together, and a full
+//! socket applies backpressure to reads.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -28,12 +28,12 @@ use crate::platform::clock;
 use crate::platform::stream::{Accepted, Stream, poll_read_vec};
 use crate::services::clients::Client;
 
-/// What is read at a stretch from somebody who sends a large argument.
+/// Maximum bytes read in one turn while receiving a large argument.
 const READ_AT_ONCE: usize = 4 << 20;
-/// What an incomplete command's buffer grows by at least.
+/// Minimum growth of a partial command's buffer.
 const INPUT_BYTES_STEP: usize = 16 << 10;
 
-/// What has been received of a command that is not complete.
+/// The received part of an incomplete command.
 #[derive(Default)]
 struct Input {
     buffer: Vec<u8>,
@@ -43,16 +43,16 @@ struct Input {
 }
 
 impl Input {
-    /// Whether a command that has begun needs more than there is room for.
+    /// Whether the partial command needs more buffer capacity.
     fn is_full(&self) -> bool {
         let len = self.buffer.len();
         len > 0 && len == self.buffer.capacity() && len < self.needed
     }
 
-    /// Lets others see how much there is.
+    /// Publishes the buffer's size to the client's statistics.
     fn note(&self, client: &Client) {
         let all = self.buffer.len();
-        // Of a large argument only what has come of it counts as waiting, as in Redis.
+        // For a large argument, only its received payload counts as pending, as in Redis.
         let head = self.decoder.head_of_argument(&self.buffer);
         client.note_input(all - head, self.buffer.capacity() - all + head);
     }
@@ -84,7 +84,7 @@ pub(crate) async fn serve(
     node.stats.clients_peak.fetch_max(node.clients.count() as u64, Ordering::Relaxed);
     let live = node.live.load_full();
     client.note_origin(&live.settings);
-    // The same for as long as the task lives.
+    // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let certified =
         node.acl.certified(&live.settings, client.certificate_name.get().map(|name| &**name));
@@ -115,7 +115,7 @@ pub(crate) async fn serve(
     drop(conn);
     let detached = DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
     match (end, takeover) {
-        // On the heap, so that clients stay small.
+        // Boxed to keep the connection's future small.
         (End::TakenOver, Some(takeover)) => Box::pin(hand_over(detached, takeover)).await,
         (end, _) => {
             tracing::debug!(client = detached.client.id, ?end, "a connection ended");
@@ -124,10 +124,10 @@ pub(crate) async fn serve(
     }
 }
 
-/// Gives the connection to whoever makes a link of it. Links are served without the ring.
+/// Hands the connection over for use as a link. Links do not use `io_uring`.
 async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
     let (node, client) = (detached.worker.node.clone(), detached.client.clone());
-    // If the runtime does not take the socket, it is closed.
+    // The socket is closed if it cannot be registered with the runtime.
     client.forget_socket();
     match detached.stream.leave_ring(&mut detached.unread).await {
         Ok(stream) => {
@@ -143,7 +143,8 @@ async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
     }
 }
 
-/// To be called before the socket is closed: its number may be another connection's right after.
+/// Unregisters the client. Call before closing the socket, since its descriptor may be reused
+/// immediately.
 fn leave(node: &Node, client: &Client) {
     node.clients.leave(client.id);
     client.forget_socket();
@@ -163,14 +164,14 @@ async fn converse(
             {
                 return end;
             }
-            // On the heap, so that connections that do not wait stay small.
+            // Boxed to keep the connection's future small.
             match Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await {
                 Ok(how) => answer = Some(how),
                 Err(end) => return end,
             }
         }
         let received = match answer {
-            // What the client has sent after the command that waited is served at once.
+            // Commands pipelined after the blocking one run immediately.
             Some(_) => Ok(Received::Bytes(worker.lend())),
             None => receive(worker, stream, conn, input).await,
         };
@@ -195,18 +196,17 @@ async fn converse(
     }
 }
 
-/// What a connection has waited for.
+/// The event that woke a connection.
 enum Received {
-    /// Bytes, in these buffers or behind what there was of a command.
+    /// Input, in these buffers or appended to the partial command.
     Bytes(Lent),
-    /// Something was published for it.
+    /// A push message is pending.
     Mail,
     /// The end of the stream.
     End,
 }
 
-/// Waits for bytes and reads them: into lent buffers, or behind what there is of a command. Or until
-/// something is published for the connection.
+/// Waits for input or a push message. Reads into lent buffers, or appends to the partial command.
 async fn receive(
     worker: &Rc<Worker>,
     stream: &mut Stream,
@@ -229,19 +229,19 @@ async fn receive(
         let buffer = if input.buffer.is_empty() { &mut lent.read } else { &mut input.buffer };
         match poll_read_vec(stream, context, buffer) {
             Poll::Ready(Ok(mut read)) => {
-                // The rest of a large argument, as far as it has come, is taken at once.
+                // Read as much of a large argument as is available.
                 while read > 0 && read < READ_AT_ONCE && input.is_full() {
                     make_room(input);
                     match poll_read_vec(stream, context, &mut input.buffer) {
                         Poll::Ready(Ok(more)) if more > 0 => read += more,
-                        // The end of the stream is found again.
+                        // The next read detects EOF again.
                         _ => break,
                     }
                 }
                 Poll::Ready(Ok(Some((read, lent))))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            // Messages come behind what was made before them.
+            // Push messages must follow earlier replies.
             Poll::Pending if is_written && conn.mailbox.has_mail() => Poll::Ready(Ok(None)),
             Poll::Pending => Poll::Pending,
         }
@@ -254,17 +254,17 @@ async fn receive(
     Ok(if read > 0 { Received::Bytes(lent) } else { Received::End })
 }
 
-/// Room for what is announced, but never more than four times what has really come: the announcement
-/// is the client's word, the memory is ours.
+/// Reserves capacity for the announced length, but at most about four times the bytes received,
+/// since the announcement is untrusted.
 fn make_room(input: &mut Input) {
     let len = input.buffer.len();
     let most = (3 * len).max(4 * INPUT_BYTES_STEP);
-    // Of a large argument, nothing beyond it. Of many small ones, more the more have come.
+    // Reserve exactly for a large argument, and grow geometrically for many small ones.
     let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.head_of_argument(&input.buffer) > 0;
     let least = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
     let missing = input.needed.saturating_sub(len).max(least);
     if input.buffer.capacity() - len < INPUT_BYTES_STEP.min(missing) {
-        // A little more than that is not worth another round.
+        // Slightly exceed the cap to avoid another reallocation.
         let more = if missing <= most + INPUT_BYTES_STEP { missing } else { most };
         input.buffer.reserve_exact(more);
     }
@@ -318,7 +318,7 @@ async fn serve_batch(
         }
     };
     if conn.blocked.is_some() {
-        // What follows is looked at anew when the wait is over.
+        // The remaining input is parsed again after unblocking.
         input.decoder = CommandDecoder::default();
         lent.group.clear();
         lent.spans.clear();
@@ -332,12 +332,15 @@ async fn serve_batch(
     check_input(worker, conn, input)
 }
 
-/// Ends a client that sends too much before it can be executed.
+/// Closes a client that exceeds `client-query-buffer-limit`.
 fn check_input(worker: &Worker, conn: &Conn, input: &Input) -> Result<(), End> {
     let bytes = input.buffer.len() as u64;
     if bytes > 0 && bytes > worker.node.live.load().settings.client_query_buffer_limit {
         worker.node.stats.inputs_exceeded.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(client = conn.client.id, "closing a client that sends too much at once");
+        tracing::warn!(
+            client = conn.client.id,
+            "closing a client that exceeded client-query-buffer-limit"
+        );
         return Err(End::Closed);
     }
     Ok(())
@@ -345,7 +348,7 @@ fn check_input(worker: &Worker, conn: &Conn, input: &Input) -> Result<(), End> {
 
 /// Keeps the incomplete command at the end of a batch, if there is one.
 fn keep_rest(input: &mut Input, lent: &mut Lent, mut buffer: Vec<u8>, owned: bool, left: &Left) {
-    // Arguments that were found of the incomplete command; they lie from `at` on.
+    // Rebase the partial command's parsed arguments, which start at `at`.
     let at = left.at as u32;
     let from = lent.group.last().map_or(0, Prepared::spans_end);
     input.spans.extend(

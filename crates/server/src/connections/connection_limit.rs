@@ -1,7 +1,7 @@
-//! How many connections begin or end on a worker between two rounds of those that are there: few, however many
-//! come and go.
+//! Limits connection setups and teardowns per worker round, so that churn does not starve
+//! established clients.
 //!
-//! What a connection costs its worker at its beginning, with its first words and at its end, it costs here.
+//! A connection takes a permit when it is set up, before its first command, and when it closes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,17 +11,17 @@ use std::task::{Poll, Waker};
 use crate::execution::worker::Worker;
 use crate::execution::writing::RoundEnd;
 
-/// The limit of one worker, and who waits for it.
+/// A per-worker limiter and its wait queue.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionLimiter {
     waiting: RefCell<VecDeque<Waker>>,
-    /// How many more may pass in this round.
+    /// Permits left in this round.
     left: Cell<u32>,
     is_kept: Cell<bool>,
 }
 
 impl ConnectionLimiter {
-    /// Returns when it is the caller's turn: at once, unless many come and go.
+    /// Waits for a permit. Returns immediately unless churn is high.
     pub(crate) async fn pass(self: &Rc<Self>, worker: &Rc<Worker>) {
         if !self.is_kept.replace(true) {
             self.left.set(worker.node.live.load().settings.max_new_connections_per_cycle);
@@ -43,12 +43,12 @@ impl ConnectionLimiter {
     }
 }
 
-/// Calls the next in every round, until a round in which nobody waits.
+/// Refills the permits and wakes waiters each round, until a round has no waiters.
 async fn keep(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
     loop {
-        // Goes on when it has been looked who else has sent something.
+        // Resumes after the runtime has polled for I/O.
         tokio::task::yield_now().await;
-        // Their replies leave before the next come in.
+        // Let this round's replies go out before admitting more connections.
         RoundEnd::default().await;
         let most = worker.node.live.load().settings.max_new_connections_per_cycle;
         let mut waiting = limiter.waiting.borrow_mut();
@@ -56,7 +56,7 @@ async fn keep(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
         if called == 0 {
             return limiter.is_kept.set(false);
         }
-        // Who was just served may wait for this processor, if he is on this machine.
+        // A local client that just got its reply may be waiting for this CPU.
         std::thread::yield_now();
         waiting.drain(..called).for_each(Waker::wake);
         limiter.left.set(most - called as u32);

@@ -1,4 +1,4 @@
-//! Listening: the addresses of `bind`, the Unix socket, and who serves what comes in.
+//! Listens on the `bind` addresses and the Unix socket, and dispatches connections to workers.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -21,35 +21,35 @@ use crate::execution::worker::Job;
 use crate::node::Node;
 use crate::platform::stream::Accepted;
 
-/// So many come in over the Unix socket when `maxclients` are there: an administrator may be among them.
+/// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
 const UNIX_CLIENTS_MORE: usize = 32;
 
-/// So many may wait to be accepted even if `tcp-backlog` says fewer, as every shipped `redis.conf` does: the system
-/// drops whoever comes when the queue is full, and a client then tries again only after a second.
+/// Minimum listen backlog, even if `tcp-backlog` is lower, as in every shipped `redis.conf`. The
+/// kernel drops connection attempts when the queue is full, and clients retry only after a second.
 const BACKLOG_MIN: u32 = 4096;
 
-/// How much the thread that lets clients in stands back behind the workers, where there are not cores for all.
+/// Nice value of the accept thread, so that workers get priority when CPUs are scarce.
 const ACCEPT_NICENESS: i32 = 10;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const PROTECTED: &[u8] = b"-DENIED Protected mode is on and no password is set, so only clients on \
     this machine are served. Set requirepass, or protected-mode no where the network is trusted.\r\n";
 
-/// A socket that connections come in on.
+/// A listening socket.
 #[derive(Debug)]
 pub(crate) enum Listener {
     /// A TCP port of one address.
     Tcp(Arc<TcpListener>),
-    /// The same, for TLS.
+    /// A TLS port of one address.
     Tls(TcpListener),
-    /// A path.
+    /// A Unix socket and its path.
     Unix(UnixListener, String),
 }
 
-/// Opens everything the settings say.
+/// Opens all configured listeners.
 ///
 /// # Errors
-/// When an address cannot be listened on; the text says which and why.
+/// If an address cannot be bound. The message gives the address and the cause.
 pub(crate) fn open(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
     let mut listeners = open_tcp(settings)?;
     if settings.tls_port != 0 {
@@ -77,7 +77,7 @@ pub(crate) fn open_tcp(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
 /// Listens on a port of every address of `bind`.
 ///
 /// # Errors
-/// When one of them is not available, and has to be; or none is.
+/// If a required address is unavailable, or all are.
 pub(crate) fn open_port(settings: &Settings, port: u16) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     for address in &settings.bind {
@@ -85,15 +85,15 @@ pub(crate) fn open_port(settings: &Settings, port: u16) -> anyhow::Result<Vec<Tc
     }
     anyhow::ensure!(
         !listeners.is_empty() || settings.bind.is_empty(),
-        "Failed listening on port {port} (tcp): no address of bind is available, aborting."
+        "Failed listening on port {port} (tcp): no bind address is available, aborting."
     );
     Ok(listeners)
 }
 
-/// Serves those who connect to these.
+/// Starts accepting connections on these listeners.
 ///
 /// # Errors
-/// When the thread for that cannot be started.
+/// If the accept thread cannot be started.
 pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Result<()> {
     let thread = match node.accept_runtime.get() {
         Some(thread) => thread,
@@ -113,24 +113,24 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
     Ok(())
 }
 
-/// A thread for tasks that let clients in; it ends with the node. Whoever waits there loses no time to those
-/// who are served.
+/// Starts a low-priority thread for accept tasks, separate from the workers. It exits when the node
+/// shuts down.
 ///
 /// # Errors
-/// When there can be no more threads.
+/// If the runtime or thread cannot be created.
 pub(crate) fn start_thread(node: &Arc<Node>, name: &str) -> anyhow::Result<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let node = node.clone();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // Best effort: without it, newcomers cost those who are served a little more.
+        // Best effort: without it, new connections slow established ones slightly more.
         let _ = rustix::process::setpriority_process(None, ACCEPT_NICENESS);
         runtime.block_on(node.shutdown.begun());
     })?;
     Ok(handle)
 }
 
-/// An address of `bind`: `*`, an IP or a name; a leading `-` means that it may be missing.
+/// Opens one `bind` address: `*`, an IP or a host name. A leading `-` makes it optional.
 fn open_address(
     address: &str,
     port: u16,
@@ -144,7 +144,7 @@ fn open_address(
     match result {
         Ok(listener) => Ok(Some(listener)),
         Err(error) if optional && error.kind() != io::ErrorKind::AddrInUse => {
-            tracing::debug!(%error, address, "an address of bind is not available");
+            tracing::debug!(%error, address, "an optional bind address is not available");
             Ok(None)
         }
         Err(error) => {
@@ -181,10 +181,10 @@ fn bind(address: SocketAddr, settings: &Settings) -> io::Result<TcpListener> {
     if mark != 0
         && let Err(error) = set_mark(&socket, mark)
     {
-        // As Redis does; it takes a privilege.
+        // Only a warning, as in Redis: this requires a privilege.
         tracing::warn!("socket-mark-id cannot be set: {error}");
     }
-    // Accepted sockets have these from their listener.
+    // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
     set_keepalive(&SockRef::from(&socket), settings.tcp_keepalive)?;
     let backlog = settings.tcp_backlog.max(BACKLOG_MIN);
@@ -208,21 +208,20 @@ fn open_unix(settings: &Settings) -> anyhow::Result<Listener> {
         std::os::unix::fs::chown(path, None, Some(group)).map_err(|error| {
             let group = &settings.unixsocketgroup;
             failed(io::Error::other(format!(
-                "it cannot be given to the group '{group}', to which this process has to belong: {error}"
+                "cannot change its group to '{group}' (this process must be a member): {error}"
             )))
         })?;
     }
     Ok(Listener::Unix(listener, path.clone()))
 }
 
-/// Removes the Unix socket that a process has left which is gone. One at which somebody listens stays, and so does
-/// what is no socket.
+/// Removes a stale Unix socket. Fails if a server is listening on it or the path is not a socket.
 fn make_way(path: &str) -> io::Result<()> {
     if std::fs::metadata(path).is_ok_and(|found| !found.file_type().is_socket()) {
-        return Err(io::Error::other("there is a file of this name that is no socket"));
+        return Err(io::Error::other("the file exists and is not a socket"));
     }
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    // A server that stands still accepts nobody, and lives.
+    // Do not block on a server that is alive but stalled.
     probe.set_nonblocking(true)?;
     match probe.connect(&SockAddr::unix(path)?) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -236,7 +235,7 @@ fn make_way(path: &str) -> io::Result<()> {
     }
 }
 
-/// The number of a group that is given by number or by its name in the system's list.
+/// Resolves a group, given as a number or a name in `/etc/group`.
 fn group_id(group: &str) -> io::Result<u32> {
     if let Ok(number) = group.parse() {
         return Ok(number);
@@ -249,10 +248,10 @@ fn group_id(group: &str) -> io::Result<u32> {
     found.ok_or_else(|| io::Error::other(format!("there is no group '{group}'")))
 }
 
-/// Has the packets of a socket, and of those accepted on it, carry a mark for the system's filters.
+/// Sets `SO_MARK` for packet filtering. Accepted sockets inherit it.
 #[allow(unsafe_code)]
 fn set_mark(socket: &Socket, mark: u32) -> io::Result<()> {
-    // SAFETY: the pointer is to a live number of this frame, of the size that is said.
+    // SAFETY: the pointer refers to a live local of the given size.
     let status = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
@@ -265,7 +264,7 @@ fn set_mark(socket: &Socket, mark: u32) -> io::Result<()> {
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Accepts connections and deals them out to the workers, one after the other.
+/// Accepts connections and assigns them to workers round-robin.
 async fn accept(node: Arc<Node>, listener: Listener) {
     let result = match listener {
         Listener::Tcp(listener) => {
@@ -287,7 +286,7 @@ async fn accept(node: Arc<Node>, listener: Listener) {
     }
 }
 
-/// Whose turn it is to serve the next connection.
+/// Round-robin counter for assigning connections to workers.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
 #[allow(unsafe_code)]
@@ -326,7 +325,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
     }
 }
 
-/// Refuses those who wait to be accepted if that has failed because no descriptor is left.
+/// Rejects pending connections if `accept` failed for lack of file descriptors.
 pub(crate) fn refuse_all(
     node: &Node,
     spare: &mut SpareDescriptor,
@@ -340,7 +339,8 @@ pub(crate) fn refuse_all(
     refused > 0
 }
 
-/// Gives back a connection that may be served. Another is told why, if `in_words`.
+/// Returns the connection if it is admitted. Otherwise closes it, after an error reply if
+/// `send_error` is set.
 pub(crate) fn let_in(node: &Node, accepted: Accepted, in_words: bool) -> Option<Accepted> {
     let refuse = |accepted: Accepted, why| {
         node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
@@ -361,13 +361,13 @@ pub(crate) fn let_in(node: &Node, accepted: Accepted, in_words: bool) -> Option<
     Some(accepted)
 }
 
-/// Gives a connection to the worker whose turn it is.
+/// Sends a connection to the next worker.
 pub(crate) fn hand_on(node: &Node, accepted: Accepted) {
     node.clients.arriving.fetch_add(1, Ordering::Relaxed);
     node.send(TURN.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
 }
 
-/// Protected mode: without a password nobody from another machine is served.
+/// Protected mode: without a password, only local clients are accepted.
 fn may_connect(node: &Node, settings: &Settings, accepted: &Accepted) -> bool {
     match accepted {
         Accepted::Tcp(_, peer) if settings.protected_mode && node.acl.is_open() => {
@@ -389,7 +389,7 @@ mod tests {
             bind((Ipv4Addr::LOCALHOST, 0).into(), slotward_config::Config::new().settings())
                 .unwrap();
         let address = listener.local_addr().unwrap();
-        // More than the default of tcp-backlog; nobody accepts them.
+        // More than the default tcp-backlog; none is accepted.
         let crowd: Result<Vec<_>, _> = (0..600)
             .map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)))
             .collect();

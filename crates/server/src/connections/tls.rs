@@ -1,8 +1,8 @@
 //! The TLS port.
 //!
-//! Hands are shaken on a thread of its own: a handshake costs as much as a thousand commands, and a
-//! storm of them must not hold up who is served. A worker gets a connection when plain bytes can be
-//! exchanged. One that does not get there in time, or says something else, is closed.
+//! Handshakes run on a dedicated thread: each costs about a thousand commands, and a burst must not
+//! stall established clients. A worker gets the connection after the handshake. If that fails or
+//! times out, the connection is closed.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -22,13 +22,13 @@ use crate::platform::clock;
 use crate::platform::stream::Accepted;
 use crate::services::tls::AcceptRuntime;
 
-/// How long shaking hands may take.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes over changed settings about TLS: the files are read anew, the port is changed.
+/// Applies changed TLS settings: reloads the files and rebinds the port.
 ///
 /// # Errors
-/// Says why everything stays as it was, and which setting is to blame.
+/// The offending setting and the reason. The previous configuration stays in effect.
 pub(crate) fn on_settings(
     node: &Arc<Node>,
     before: &Config,
@@ -54,22 +54,23 @@ pub(crate) fn on_settings(
         0 => Ok(()),
         port => listen::open_port(settings, port).and_then(|listeners| serve(node, listeners)),
     };
-    // First: the new addresses may overlap the old ones.
+    // Close first: the new addresses may overlap the old ones.
     close(&loops(node).unwrap_or_default());
     if let Err(error) = open(new) {
         tracing::warn!("{error:#}");
         if let Err(error) = open(old) {
-            tracing::error!("the TLS port of a moment ago cannot be served: {error:#}");
+            tracing::error!("cannot reopen the previous TLS port: {error:#}");
         }
         if let Err(error) = node.security.rules.reload(old) {
-            tracing::error!("the files of a moment ago are gone: {error}");
+            tracing::error!("cannot reload the previous TLS files: {error}");
         }
         return Err(refuse("Unable to listen on this port. Check server logs.".to_owned()));
     }
     Ok(())
 }
 
-/// Ends accept loops. Their port is free when this returns: somebody may want it at once.
+/// Stops accept loops, and waits up to a second for them to release their port so that it can be
+/// rebound.
 pub(crate) fn close(loops: &[AbortHandle]) {
     loops.iter().for_each(AbortHandle::abort);
     let begun = clock::boot_now();
@@ -80,7 +81,7 @@ pub(crate) fn close(loops: &[AbortHandle]) {
     }
 }
 
-/// Serves what comes in on these listeners, beside those that there are.
+/// Starts accept loops for these listeners, in addition to the existing ones.
 ///
 /// # Errors
 /// When the thread cannot be started.
@@ -114,7 +115,7 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Without a handshake nobody can be told why.
+                // No error reply is possible before the handshake.
                 if listen::refuse_all(&node, &mut spare, &listener, &error, b"") {
                     continue;
                 }
@@ -123,16 +124,16 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
                 continue;
             }
         };
-        // Who is turned away is not told why: that would need the handshake.
+        // Rejected clients get no error reply, which would require a handshake.
         let Some(Accepted::Tcp(stream, peer)) =
             listen::let_in(&node, Accepted::Tcp(stream, peer), false)
         else {
             continue;
         };
-        // The listener has what was set at the start.
+        // The listener's keepalive setting may be out of date.
         let seconds = node.live.load().settings.tcp_keepalive;
         if let Err(error) = set_keepalive(&SockRef::from(&stream), seconds) {
-            tracing::debug!(%error, %peer, "a connection was gone before it was served");
+            tracing::debug!(%error, %peer, "connection closed before the TLS handshake");
             continue;
         }
         let node = node.clone();

@@ -11,7 +11,7 @@ const COUNT_MAX: usize = 256;
 /// Younger connections do not count: thousands of clients may connect at once and all be about to send `AUTH`.
 const GRACE_MS: i64 = 2000;
 
-/// The connections that are late, by id.
+/// Connections still unauthenticated after the grace period, by ID.
 #[derive(Default)]
 pub(crate) struct Unauthenticated(BTreeMap<u64, Arc<Client>>);
 
@@ -22,7 +22,7 @@ impl Unauthenticated {
         }
     }
 
-    /// Closes the oldest of those above the limit.
+    /// Closes the oldest connections in excess of the limit.
     pub(crate) fn limit(&mut self, node: &Node) {
         self.0.retain(|id, client| {
             client.account.load().is_none() && node.clients.get(*id).is_some()

@@ -1,4 +1,4 @@
-//! A worker's thread: one runtime, the connections dealt to it, and the tasks sent to it.
+//! A worker thread: one runtime, its assigned connections, and the jobs sent to it.
 
 use std::io;
 use std::rc::Rc;
@@ -18,8 +18,8 @@ use crate::node::Node;
 use crate::platform::threads::{answer_promptly, keep_to};
 use crate::services::pubsub;
 
-/// Starts the threads of the workers, and says in the log how they serve clients. The last one serves no connections:
-/// it applies a master's stream. They end when the node shuts down.
+/// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
+/// applies the replication stream. They exit when the node shuts down.
 pub(crate) fn start_all(
     node: &Arc<Node>,
     inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
@@ -57,7 +57,7 @@ pub(crate) fn start_all(
     Ok(threads)
 }
 
-/// The thread of a worker, and what came of its ring if it was to have one.
+/// Starts one worker. Returns its thread and, if a ring was requested, the result of creating it.
 fn start(
     node: &Arc<Node>,
     index: usize,
@@ -65,10 +65,11 @@ fn start(
     wants_ring: bool,
 ) -> anyhow::Result<(JoinHandle<()>, Option<io::Result<()>>)> {
     let node = node.clone();
-    // Whoever starts the node waits for it.
+    // The caller waits for the worker to start.
     let (started, has_started) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
-        // A runtime for tasks of one thread: a `LocalSet` would schedule each task twice. It stays where it is built.
+        // A thread-local runtime, since a `LocalSet` would schedule each task twice. It must be
+        // built on its own thread.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
@@ -123,8 +124,7 @@ async fn run(
     }
 }
 
-/// Lets connections write what they were about to write. New work may come at any time, so not
-/// without end.
+/// Lets connections flush pending replies. Bounded, because new work can keep arriving.
 async fn finish_round(worker: &Worker) {
     const ROUNDS_MAX: usize = 16;
     for _ in 0..ROUNDS_MAX {

@@ -1,4 +1,5 @@
-//! What commands are admitted under: role, settings, time, and what is refused meanwhile.
+//! Admission control: the role, settings and time that commands run under, and the resulting
+//! refusals.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,31 +18,31 @@ use crate::platform::clock;
 use crate::services::observe::Attention;
 use crate::services::pause::Paused;
 
-/// What the commands of a batch are admitted under. Read once; renewed after every wait.
+/// The node state that a batch runs under. Read once, and refreshed after every wait.
 pub(crate) struct Admission {
     /// Role and epoch.
     pub(crate) word: RoleWord,
-    /// The settings. Borrowed: counting a reference would have all workers write one cache line for each batch.
+    /// The settings. Borrowed, because a reference count would make all workers write one cache
+    /// line per batch.
     pub(crate) live: Guard<Arc<Live>>,
     /// The time.
     pub(crate) now: UnixMillis,
-    /// What becomes of keys whose time has come.
+    /// The handling of expired keys.
     pub(crate) policy: ExpiryPolicy,
-    /// Whether there was a pause, in which they are hidden.
+    /// Whether a pause was in effect, during which expired keys are only hidden.
     paused: bool,
-    /// Why data may not be changed, if it may not.
+    /// The error reply for writes, if they are refused.
     write_refusal: Option<&'static str>,
-    /// Why data may not be read, if it may not.
+    /// The error reply for reads, if they are refused.
     read_refusal: Option<&'static str>,
-    /// A script runs for long, and everybody is to be told so.
+    /// The error reply for all clients while a script is running too long.
     pub(crate) busy: Option<&'static str>,
-    /// Whether only commands that do without current data are executed, and whether only those that do
-    /// without any.
+    /// Whether only commands flagged `STALE`, or `LOADING`, are allowed.
     is_stale: bool,
     is_loading: bool,
-    /// Whether commands that need memory must make room first.
+    /// Whether commands that allocate must first enforce `maxmemory`.
     pub(crate) limits_memory: bool,
-    /// From what on a command is looked at more closely.
+    /// Thresholds above which a command is inspected, e.g. for the slow log.
     pub(crate) attention: Cell<Attention>,
 }
 
@@ -50,18 +51,18 @@ const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
 const NO_LEASE: &str = "MASTERDOWN This master has no lease from its sentinels at the moment";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-/// Nothing may be changed that could not be kept.
+/// The error reply for writes while snapshots are failing.
 pub(crate) const MISCONF: &str = "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. \
     Commands that may modify the data set are disabled, because this instance is configured to report errors \
     during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for \
     details about the RDB error.";
 const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-const TOO_OLD: &str = "STALE This replica may lack what is older than CLIENT MAX-STALENESS allows";
+const TOO_OLD: &str = "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Admission {
-    /// What holds now.
+    /// Captures the current state.
     pub(crate) fn new(node: &Node) -> Admission {
         let word = node.role.load();
         let live = node.live.load();
@@ -115,7 +116,7 @@ impl Admission {
         }
     }
 
-    /// For what a log says: it was admitted when it was written.
+    /// For replaying logged commands, which were already admitted.
     pub(crate) fn of_log(node: &Node) -> Admission {
         Admission {
             policy: ExpiryPolicy::Ignore,
@@ -129,8 +130,8 @@ impl Admission {
         }
     }
 
-    /// What becomes of due keys that a command meets: one that writes on a replica has to do with the key
-    /// that it sees, which is none.
+    /// The expiry policy for a command. A write on a replica sees an expired key as missing, so it
+    /// must delete it.
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
         let writes_on_replica =
@@ -138,7 +139,7 @@ impl Admission {
         if writes_on_replica { ExpiryPolicy::Delete } else { self.policy }
     }
 
-    /// Why a command that touches no data may not be executed, if it may not.
+    /// The error reply for a command that touches no data, if it is refused.
     #[inline]
     pub(crate) fn stale_refusal(&self, flags: Flags) -> Option<&'static str> {
         if self.is_loading && !flags.has(Flags::LOADING) {
@@ -147,7 +148,7 @@ impl Admission {
         (self.is_stale && !flags.has(Flags::STALE)).then_some(STALE)
     }
 
-    /// Refuses reads if what is here may be older than the client wants to see.
+    /// Refuses reads if this replica may exceed the client's staleness limit.
     #[inline]
     pub(crate) fn limit_staleness(&mut self, node: &Node, most: Option<Millis>) {
         if let Some(most) = most
@@ -163,22 +164,22 @@ impl Admission {
         self.is_stale
     }
 
-    /// Whether role or epoch are others now, or a pause has begun or ended. A write that took the
-    /// place of a key which a pause hid would not be told to the replicas: they still have that key.
+    /// Whether the role, epoch or pause state has changed. Overwriting an expired key hidden by a
+    /// pause would not propagate its deletion, and replicas would still have it.
     #[inline]
     pub(crate) fn is_outdated(&self, node: &Node) -> bool {
         node.role.load() != self.word || (node.pause.of_data() != Paused::Nothing) != self.paused
     }
 
-    /// Why a command with these flags may not be executed, if it may not.
+    /// The error reply for a command with these flags, if it is refused.
     #[inline]
     pub(crate) fn refusal(&self, flags: Flags) -> Option<&'static str> {
         if flags.has(Flags::WRITE) { self.write_refusal } else { self.read_refusal }
     }
 }
 
-/// Whether a script that takes long is a reason to refuse everybody, and not only whom it holds up. Whoever
-/// has set how long that may be wants the answer of Redis.
+/// Whether a slow script causes `BUSY` for all clients, or only for those it blocks. With `auto`, a
+/// non-default threshold selects Redis's behaviour.
 fn busy_refuses_all(settings: &Settings) -> bool {
     /// In milliseconds.
     const THRESHOLD_DEFAULT: u64 = 5000;

@@ -1,4 +1,4 @@
-//! Applying a master's stream: the same commands, without the gates that clients pass.
+//! Applies the replication stream, using the normal command handlers without admission checks.
 
 mod parallel;
 
@@ -25,17 +25,17 @@ use crate::services::clients::Client;
 
 pub(crate) use parallel::ParallelApplier;
 
-/// A command that its master executed and this node cannot: what is here would no longer be the master's data.
+/// A replicated command that this node cannot apply, which would make it diverge from its master.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the command '{name}' of the master cannot be applied: {why}")]
 pub(crate) struct Unapplied {
     name: String,
     why: String,
-    /// Whether something else of the log was applied that stands beside or behind it.
+    /// Whether other commands in the same unit or after it were already applied.
     pub(crate) is_midway: bool,
 }
 
-/// How much of a name that is no command's a message has.
+/// Maximum length of an unknown command's name in an error message.
 const NAMED_BYTES_MAX: usize = 100;
 
 impl Unapplied {
@@ -53,15 +53,15 @@ impl Unapplied {
         Unapplied { name, why: why.to_owned(), is_midway: false }
     }
 
-    /// One that failed when it was executed.
+    /// The error for a command that failed during execution.
     pub(crate) fn midway(node: &Node, argv: Args<'_>, why: &str) -> Unapplied {
         Unapplied { is_midway: true, ..Unapplied::new(node, argv, why) }
     }
 
-    /// Looks whether there are such commands, before anything is done.
+    /// Validates commands before any is applied.
     ///
     /// # Errors
-    /// For the first that is unknown here, or has too few or too many words.
+    /// For the first command that is unknown or has the wrong arity.
     pub(crate) fn check(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Result<(), Unapplied> {
         for (_, argv) in commands {
             match node.commands.find_logged(*argv) {
@@ -96,7 +96,7 @@ fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Needs {
     needs
 }
 
-/// The slot that all keys of these commands are in, if it is one.
+/// The slot of these commands' keys, if they all share one.
 pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Option<Slot> {
     if let [(_, argv)] = commands
         && let Some(key) = only_key(node, *argv)
@@ -109,7 +109,7 @@ pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Opt
     }
 }
 
-/// Applies commands of a master's stream: what has arrived at one time.
+/// Applies one received batch of the replication stream.
 pub(crate) struct Applier<'w> {
     worker: &'w Rc<Worker>,
     live: std::sync::Arc<Live>,
@@ -117,13 +117,13 @@ pub(crate) struct Applier<'w> {
     now: UnixMillis,
     /// The first command that failed.
     failure: Option<Unapplied>,
-    /// Slots without which the last command did nothing.
+    /// Additional slots that the last command needs before it can run.
     missing: Vec<Slot>,
-    /// When the last command ended, or the slots of the next one were held.
+    /// The time the last command ended, or the next one's slots were locked.
     last: Ticks,
 }
 
-/// Commands whose keys' places are fetched from memory together.
+/// Number of commands whose keys are prefetched together.
 pub(crate) const GROUP: usize = 32;
 
 /// A data command of a kind that always has exactly one key.
@@ -135,17 +135,17 @@ pub(crate) struct Simple<'a> {
 }
 
 impl<'a> Simple<'a> {
-    /// Whether it may need other slots than its key's. Then it is none to be applied beside others.
+    /// Whether it may need slots besides its key's, which rules out parallel apply.
     pub(crate) fn may_need_more(&self, node: &Node) -> bool {
         follows_far_rules(node, node.commands.info(self.id).flags)
     }
 
-    /// Where its key is, and the database.
+    /// The key's slot and database.
     pub(crate) fn place(&self) -> (Slot, DbIndex) {
         (self.key.slot, self.db)
     }
 
-    /// Reads a command; `None` if it is another.
+    /// Returns `None` unless this is a single-key data command.
     pub(crate) fn of(node: &Node, db: DbIndex, argv: Args<'a>) -> Option<Simple<'a>> {
         let Found::Command(id) = node.commands.find_logged(argv) else { return None };
         let info = node.commands.info(id);
@@ -164,38 +164,38 @@ fn only_key<'a>(node: &Node, argv: Args<'a>) -> Option<Key<'a>> {
     Simple::of(node, DbIndex(0), argv).map(|simple| simple.key)
 }
 
-/// What a unit of commands needs before it can run.
+/// The locks that a unit of commands needs.
 struct Needs {
     slots: Vec<Slot>,
-    /// Whether one of the commands is about the whole keyspace.
+    /// Whether a command affects the whole keyspace.
     whole: bool,
-    /// Whether one of them may need more slots, which it finds as it runs.
+    /// Whether a command may discover more slots while running.
     more: bool,
 }
 
 impl<'w> Applier<'w> {
-    /// With the settings and the time of this moment.
+    /// Captures the current settings and time.
     pub(crate) fn new(worker: &'w Rc<Worker>) -> Self {
         let live = worker.node.live.load_full();
         let (now, last) = (clock::unix_now(), Ticks::now());
         Applier { worker, live, lent: worker.lend(), now, failure: None, missing: Vec::new(), last }
     }
 
-    /// Whether everything succeeded that was applied so far.
+    /// Checks that all commands applied so far succeeded.
     ///
     /// # Errors
-    /// The first command that did not. What followed it was applied all the same.
+    /// The first failure. Later commands were still applied.
     pub(crate) fn outcome(&mut self) -> Result<(), Unapplied> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Whose thread this is.
+    /// The worker this runs on.
     pub(crate) fn worker(&self) -> &'w Rc<Worker> {
         self.worker
     }
 
-    /// Runs commands one after the other until one finds its slot held, or needs others; gives how many were run. The
-    /// caller is inside the barrier, and looks at [`Applier::outcome`].
+    /// Runs commands until one finds its slot locked or needs more slots. Returns how many ran. The
+    /// caller is inside the barrier and must check [`Applier::outcome`].
     pub(crate) fn apply_simple(&mut self, commands: &[Simple<'_>]) -> usize {
         self.prefetch(commands);
         self.last = Ticks::now();
@@ -213,7 +213,7 @@ impl<'w> Applier<'w> {
         commands.len()
     }
 
-    /// Runs commands about keys of one slot while it is held, and calls `after` before it is let go.
+    /// Runs commands under one slot's lock, and calls `after` before releasing it.
     pub(crate) async fn apply_in_slot(&mut self, commands: &[Simple<'_>], after: impl FnOnce()) {
         let (_inside, guard) = self.worker.lock(commands[0].key.slot).await;
         self.prefetch(commands);
@@ -232,9 +232,9 @@ impl<'w> Applier<'w> {
         }
     }
 
-    /// Runs commands as one, all slots of their keys held. `after` is called while they are still
-    /// held: what it appends to the log stands where the effects took place. The caller has checked the commands
-    /// ([`Unapplied::check`]), and looks at [`Applier::outcome`].
+    /// Runs commands atomically with all their slots locked. `after` runs under the locks, so its
+    /// log append is ordered with the effects. The caller must call [`ApplyError::check`] before
+    /// and [`Applier::outcome`] after.
     pub(crate) async fn apply(&mut self, commands: &[(DbIndex, Args<'_>)], after: impl FnOnce()) {
         if let [(db, argv)] = commands
             && let Some(command) = Simple::of(&self.worker.node, *db, *argv)
@@ -266,8 +266,8 @@ impl<'w> Applier<'w> {
         after();
     }
 
-    /// Runs commands of which some find as they run that they need more slots. The gate of several slots is passed
-    /// alone, so that any can be waited for.
+    /// Runs commands that may discover more slots. Holds the multi-slot lock exclusively, so it can
+    /// wait for slots in any order.
     async fn apply_with_more(
         &mut self,
         commands: &[(DbIndex, Args<'_>)],
@@ -304,12 +304,13 @@ impl<'w> Applier<'w> {
     /// Readers may wait on a replica too (`XREAD`).
     fn serve_waiting(&self, locked: &mut Locked<'static>) {
         if self.worker.node.keyspace.has_ready() {
-            // Nobody who only reads needs more than the slot of its key: nothing is missing.
+            // A blocked reader needs only its key's slot, so none remains unserved.
             drop(blocking::serve(self.worker, locked));
         }
     }
 
-    /// False if the command needs more slots, which are in `missing`: then nothing has changed.
+    /// Returns `false`, with nothing changed, if the command needs the additional slots in
+    /// `missing`.
     fn run(
         &mut self,
         db: DbIndex,
@@ -341,7 +342,7 @@ impl<'w> Applier<'w> {
                 self.node(run, db, argv, locked)
             }
             Exec::Script(_) => Err(CmdError::text("ERR a master's scripts are not run here")),
-            // What takes its time is about a node, and not about its data.
+            // Async commands affect only the node, not its data.
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..) | Handler::Script(_))
             | Exec::Container => Ok(()),
         };
@@ -353,7 +354,7 @@ impl<'w> Applier<'w> {
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
             node.stats.rare.failed_of_master.fetch_add(1, Ordering::Relaxed);
-            // The master executed it, so this copy differs from its own from here on.
+            // The master executed it, so this replica has now diverged.
             self.failure.get_or_insert_with(|| Unapplied::midway(node, argv, &error.to_string()));
         }
         self.count(id, has_failed);
@@ -389,7 +390,7 @@ impl<'w> Applier<'w> {
     ) -> CommandResult {
         let mut random = self.worker.random.borrow_mut();
         let lent = &mut *self.lent;
-        // A master sends hashes, not what they were made from.
+        // A master propagates the resulting hashes, not fieldsets.
         let mut fieldsets = Fieldsets::default();
         lent.effects.set_wanted(self.live.data.notify);
         let mut call = Call {

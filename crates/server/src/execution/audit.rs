@@ -1,4 +1,4 @@
-//! Which commands stand in the log as what an operator did.
+//! Audit logging of administrative commands.
 
 use slotward_commands::{CommandId, Flags, Found};
 use slotward_resp::Args;
@@ -7,7 +7,7 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::execute::ExecutionContext;
 
 impl ExecutionContext<'_> {
-    /// A command about the node was executed: operators may want to know of it.
+    /// Logs an executed node command if it is audited.
     pub(crate) fn audit(&self, id: CommandId, argv: Args<'_>, outcome: &CommandResult) {
         if self.node.commands.info(id).flags.has(Flags::AUDITED) && !self.effects.only_asked() {
             let error = outcome.as_ref().err().map(ToString::to_string);
@@ -18,7 +18,7 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// Writes the line of a command that may never end, before it begins.
+/// Logs a command before it runs, because it may never return.
 pub(crate) fn audit_beforehand(call: &NodeCall<'_>) {
     if let Found::Command(id) = call.node.commands.find(call.argv) {
         let registry = call.node.commands.registry();

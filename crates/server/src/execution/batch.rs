@@ -17,13 +17,13 @@ use crate::execution::writing::{self, Moment, REPLY_BYTES_HELD};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
 
-/// A connection that has been served for so long lets the others of its worker have their turns.
+/// Time slice after which a connection yields to the worker's other connections.
 const STRETCH_MICROS: f64 = 250.0;
 
-/// For so long the replies to queries wait for those to the next ones of a pipeline.
+/// Maximum time for which replies to pipelined queries are coalesced.
 const QUERIES_MICROS: f64 = 1000.0;
 
-/// A batch of commands being served: what its parts need of each other.
+/// The state of a batch being served.
 pub(crate) struct Batch<'b> {
     /// The worker.
     pub(crate) worker: &'b Rc<Worker>,
@@ -31,11 +31,11 @@ pub(crate) struct Batch<'b> {
     pub(crate) conn: &'b mut Conn,
     /// The buffers.
     pub(crate) scratch: &'b mut Scratch,
-    /// What commands are admitted under.
+    /// The admission state.
     pub(crate) admission: Admission,
     /// When the last command ended.
     pub(crate) last: Ticks,
-    /// The replies so far, if they all answer queries.
+    /// The buffered replies, if all are replies to queries.
     queries: Option<Queries>,
 }
 
@@ -47,7 +47,7 @@ struct Queries {
 }
 
 impl<'b> Batch<'b> {
-    /// It begins now.
+    /// Starts a batch.
     #[inline]
     pub(crate) fn new(
         worker: &'b Rc<Worker>,
@@ -58,10 +58,10 @@ impl<'b> Batch<'b> {
         Batch { worker, conn, scratch, admission, last: Ticks::now(), queries: None }
     }
 
-    /// Executes everything that is complete in the buffer.
+    /// Executes all complete commands in the buffer.
     ///
     /// # Errors
-    /// When the conversation is over.
+    /// If the connection must be closed.
     pub(crate) async fn run(
         &mut self,
         stream: &mut Stream,
@@ -89,8 +89,7 @@ impl<'b> Batch<'b> {
             }
             self.conn.client.traffic[2].add(self.scratch.group.len() as u64);
             if let Some(index) = ended_after {
-                // What follows the command that ended the conversation, or waits, is not ours to
-                // execute.
+                // Do not execute anything after a command that blocked or ended the connection.
                 let end = self.scratch.group[index].end();
                 self.flush(stream).await?;
                 return Ok(Left { at: end, needed: end, ended: self.conn.blocked.is_none() });
@@ -120,7 +119,7 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Lets other connections of the worker have their turns in the middle of a long batch.
+    /// Yields to the worker's other connections during a long batch.
     async fn rest(&mut self, _pause: Pause<'_>) -> Result<(), End> {
         self.worker.give_way().await;
         self.renew()
@@ -139,15 +138,15 @@ impl<'b> Batch<'b> {
         }
         group.clear();
         slots.clear();
-        // Before the login, each command may be the one that lifts the limits for the next.
+        // Before authentication, decode one command at a time: it may lift the limits for the next.
         let (limits, group_max) = match self.conn.account {
             Some(_) => (&self.admission.live.limits, GROUP),
             None => (&Limits::UNAUTHENTICATED, 1),
         };
         let mut from = 0;
         while group.len() < group_max {
-            // An inline command is changed where it lies when it is decoded, so it must not be
-            // found behind one that may wait.
+            // Inline commands are decoded in place and cannot be parsed twice, so none may follow a
+            // command that might block.
             if !group.is_empty() && buffer.get(*at).is_some_and(|byte| *byte != b'*') {
                 return Ok(Group::Full);
             }
@@ -165,8 +164,8 @@ impl<'b> Batch<'b> {
         Ok(Group::Full)
     }
 
-    /// Executes the commands of the group. Returns the index of the command after which the
-    /// conversation ends, if one of them ends it.
+    /// Executes the group. Returns the index of the command that blocked or ended the connection,
+    /// if any.
     async fn execute_group(
         &mut self,
         stream: &mut Stream,
@@ -178,7 +177,7 @@ impl<'b> Batch<'b> {
                 Flow::Next => {}
                 Flow::Outdated => self.renew()?,
                 Flow::Wait(wait) => {
-                    // On the heap, so that connections that do not wait stay small.
+                    // Boxed to keep the connection's future small.
                     if Box::pin(parked::wait(self, stream, buffer, index, wait)).await? {
                         index += 1;
                         if self.conn.listening {
@@ -202,8 +201,7 @@ impl<'b> Batch<'b> {
         Ok(None)
     }
 
-    /// Executes commands from `index` on until one has to wait, ends the conversation, or all are
-    /// done.
+    /// Executes commands from `index` until one must wait or ends the connection, or all are done.
     fn execute_some(&mut self, buffer: &[u8], index: &mut usize) -> Flow {
         let worker = self.worker;
         let mut inside = worker.participant.enter();
@@ -235,7 +233,7 @@ impl<'b> Batch<'b> {
             }
             if output_max > 0 && context.reply.len() as u64 > output_max {
                 context.conn.client.give_up(&context.node.stats, "its replies exceed the limit");
-                // Others need not keep so much memory.
+                // Free the oversized shared buffer.
                 *context.reply.buffer_mut() = Vec::new();
                 break;
             }
@@ -248,7 +246,7 @@ impl<'b> Batch<'b> {
         flow
     }
 
-    /// What one command is executed with.
+    /// The execution context for one command.
     pub(crate) fn context(&mut self) -> ExecutionContext<'_> {
         ExecutionContext {
             node: &self.worker.node,
@@ -262,8 +260,8 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Looks anew at role, settings and time. Replies made in another role are lost with the
-    /// connection.
+    /// Refreshes role, settings and time. If replies from a previous managed role are pending, the
+    /// connection is dropped.
     pub(crate) fn renew(&mut self) -> Result<(), End> {
         let word = self.admission.word;
         self.admission = Admission::new(&self.worker.node);
@@ -280,11 +278,11 @@ impl<'b> Batch<'b> {
         Ok(())
     }
 
-    /// What its connection asks for changes how the view is meant.
+    /// Applies the connection's options to the admission state.
     pub(crate) fn look_at_conn(&mut self) {
         self.conn.look_at_acks(self.admission.word, self.admission.live.in_sync);
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
-        // Only who sends much at once can have sent a large command.
+        // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
         self.admission.attention.set(self.admission.attention.get().to_input(bytes as usize));
     }
@@ -302,8 +300,8 @@ impl<'b> Batch<'b> {
         output_buffer::be_patient(self.worker, stream, self.conn).await
     }
 
-    /// The same before a query, unless they answer quick queries alone: a write for each costs a fifth of these. No
-    /// client waits longer to hear of a change that it has made.
+    /// Flushes before a query, unless the buffer holds only replies to quick queries: a write per
+    /// query would add a fifth to their cost. Replies to writes are never delayed.
     pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), End> {
         let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
         let may_wait = |queries: Queries| {
@@ -312,7 +310,7 @@ impl<'b> Batch<'b> {
             is_recent && queries.bytes == bytes && bytes <= REPLY_BYTES_HELD
         };
         if self.queries.is_some_and(may_wait) && !self.conn.awaits_set {
-            // As after a write, nothing is owed: a master that hands over does not wait for queries.
+            // Clear the pending-reply state as a flush would: a handover does not wait for queries.
             return writing::write(self.worker, stream, self.conn, &[], Moment::Immediately).await;
         }
         self.flush(stream).await?;
@@ -320,14 +318,14 @@ impl<'b> Batch<'b> {
         Ok(())
     }
 
-    /// The query has been answered.
+    /// Records that a query's reply has been buffered.
     pub(crate) fn note_query(&mut self) {
         if let Some(queries) = &mut self.queries {
             queries.bytes = self.scratch.reply.len();
         }
     }
 
-    /// Lets others see what the batch has changed about the connection.
+    /// Publishes the connection state that the batch changed.
     pub(crate) fn publish(&mut self) {
         let client = &self.conn.client;
         client.last_active.store(self.admission.now.0, Ordering::Relaxed);
@@ -340,11 +338,11 @@ impl<'b> Batch<'b> {
     }
 }
 
-/// What [`Batch::decode_group`] found.
+/// The result of [`Batch::decode_group`].
 enum Group {
     /// As many commands as fit into a group; there may be more.
     Full,
-    /// The last commands that have arrived whole.
+    /// The last complete commands in the buffer.
     Last {
         /// See [`Decoded::Incomplete`].
         needed: usize,
@@ -355,7 +353,7 @@ enum Group {
 pub(crate) struct Left {
     /// Index of the first byte that was not consumed.
     pub(crate) at: usize,
-    /// How long the buffer must become for a next command to be complete.
+    /// The buffer length needed to complete the next command.
     pub(crate) needed: usize,
     /// Whether the connection ends here.
     pub(crate) ended: bool,

@@ -1,17 +1,17 @@
-//! Clients that wait for a key: parked, served by whoever changes it, ended by time or by force.
+//! Clients blocked on keys.
 //!
-//! A command that finds nothing leaves a [`Wait`] with its keys, in their slots, and its connection
-//! goes to sleep without buffers. Who changes one of the keys runs the command again before it lets
-//! go of the slot ([`ExecutionContext::serve_waiting`]) and leaves the reply in the wait; so the order of
-//! arrival holds, and nobody else sees an element in between. Time running out, `CLIENT UNBLOCK`, a
-//! change of the role and the end of the connection only end the wait.
+//! A command that finds no data registers a [`BlockedCommand`] on its keys, and its connection
+//! sleeps without buffers. A writer to one of the keys reruns the command before unlocking the slot
+//! ([`ExecutionContext::serve_waiting`]) and stores the reply. Clients are thus served in FIFO
+//! order, and no other client sees the element in between. A timeout, `CLIENT UNBLOCK`, a role
+//! change or a disconnect ends the wait without running the command.
 //!
-//! **Invariants:** a wait ends once: whoever holds its lock and finds it waiting decides how. What a
-//! wait's command does to data, it does under the role and the locks of whoever runs it, and its
-//! reply leaves only if that role still holds (rule 10 of the failover protocol).
+//! **Invariants:** a wait ends exactly once, decided under its lock. A blocked command runs under
+//! the role and locks of the writer that serves it, and its reply is sent only if that role still
+//! holds (rule 10 of the failover protocol).
 //!
-//! **Locks** are taken in this order: slots, the wait, the keyspace's side table. Whoever holds a
-//! wait waits for nothing but the side table.
+//! **Lock order:** slots, the blocked command, the keyspace's side table. While a blocked command
+//! is locked, only the side table may be waited for.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -42,14 +42,14 @@ use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Stream, poll_read_vec};
 use crate::services::clients::Client;
 
-/// What a waiting client may have sent ahead before we stop reading from it.
+/// Maximum input buffered for a blocked client before reading stops.
 const SENT_AHEAD_MAX: usize = 1 << 20;
 
 const ROLE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                             (master -> replica?)";
 const BY_COMMAND: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// A command of a client that waits.
+/// The command of a blocked client.
 pub(crate) struct Wait {
     client: Arc<Client>,
     id: CommandId,
@@ -59,64 +59,64 @@ pub(crate) struct Wait {
     until: Option<UnixMillis>,
     /// The slots of all its keys, ascending.
     slots: Vec<Slot>,
-    /// Those that it needs whichever key becomes ready.
+    /// The slots needed whichever key becomes ready.
     needed: Vec<Slot>,
-    /// It waits for copies of its writes, not for keys.
+    /// Set if it waits for acknowledgements of its writes instead of keys.
     copies: Option<Copies>,
-    /// A replica may answer it: it only reads, and its client has said `READONLY`.
+    /// A replica may serve it: it only reads, and the client sent `READONLY`.
     any_copy_does: bool,
-    /// What it is answered when its time runs out, if it takes less than it waits for.
+    /// The reply on timeout, for a command that accepts a partial result.
     less: Mutex<Option<Vec<u8>>>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// It has ended, for good: its connection may have fetched the answer already.
+    /// The wait has ended. The connection may already have taken the reply.
     ended: bool,
     answer: Option<Answer>,
     waker: Option<Waker>,
 }
 
-/// How a wait ended.
+/// The reply that ends a wait.
 pub(crate) struct Answer {
     bytes: Vec<u8>,
-    /// The role under which it was made, if it tells of data.
+    /// The role it was produced in, if it exposes data.
     word: Option<RoleWord>,
-    /// Where in the log its effect ends, if it was executed, and so counted.
+    /// The log offset after the command's effect, if it was executed and thus counted.
     executed: Option<ReplOffset>,
-    /// The connection ends with it.
+    /// Close the connection after this reply.
     last: bool,
 }
 
-/// A wait, as its connection has it: dropping it leaves the queues.
+/// The connection's handle to its blocked command. Dropping it leaves the wait queues.
 pub(crate) struct Blocked {
     wait: Arc<Wait>,
     _place: Option<Waiting>,
 }
 
-/// Clients that wait need a slot which somebody else holds just now.
+/// A blocked client cannot be served because a slot it needs is locked.
 #[derive(Debug)]
 pub(crate) struct Missing {
-    /// That slot.
+    /// The locked slot.
     slot: Slot,
-    /// The slots of the keys that they wait for.
+    /// The slots of the ready keys not yet served.
     pub(crate) ready: Vec<Slot>,
 }
 
 impl Wait {
-    /// Lets others see that the client waits, and find what for.
+    /// Marks the client as blocked on this command.
     fn note(self: &Arc<Self>) {
         let wait: Arc<dyn Any + Send + Sync> = self.clone();
         self.client.set_blocked(Arc::downgrade(&wait), self.until.is_some());
     }
 
-    /// What a client waits for, if it does.
+    /// The client's blocked command, if any.
     fn of(client: &Client) -> Option<Arc<Wait>> {
         Some(client.blocked()?.downcast().expect("nothing else blocks clients"))
     }
 
-    /// How it ends. Others see at once that the client does not wait any more.
+    /// Stores the reply and immediately marks the client as unblocked.
     fn settle(&self, state: &mut State, answer: Answer) -> Option<Waker> {
         assert!(!state.ended, "a wait ends once");
         state.ended = true;
@@ -125,7 +125,7 @@ impl Wait {
         state.waker.take()
     }
 
-    /// Ends the wait, unless it has ended. Whether it had not.
+    /// Ends the wait. Returns `false` if it had already ended.
     fn end(&self, answer: Answer) -> bool {
         let mut state = self.state.lock();
         if state.ended {
@@ -137,7 +137,7 @@ impl Wait {
         true
     }
 
-    /// Until somebody has ended it.
+    /// Completes when the wait has ended.
     async fn ended(&self) {
         poll_fn(|context| {
             let mut state = self.state.lock();
@@ -150,8 +150,8 @@ impl Wait {
         .await;
     }
 
-    /// It is time: nothing has come, or there are so many copies. The reply tells that, so it needs the
-    /// role.
+    /// Ends the wait with the timeout reply, or the current acknowledgement count. Both expose
+    /// data, so the role is recorded.
     fn time_out(&self, node: &Node) -> bool {
         let word = Some(node.role.load());
         let mut reply = Reply::new(Vec::new(), self.protocol);
@@ -172,7 +172,7 @@ impl Wait {
         self.end(Answer { bytes: reply.into_buffer(), word: None, executed: None, last })
     }
 
-    /// What the client is told if one of its slots is not served here any more.
+    /// The redirect or error reply if one of its slots is no longer served here.
     fn redirect(&self, node: &Node) -> Option<String> {
         let lost = self.slots.iter().find(|slot| !node.served.contains(**slot))?;
         let settings = &node.live.load().settings;
@@ -186,7 +186,7 @@ impl Wait {
 }
 
 impl ExecutionContext<'_> {
-    /// The command found nothing: its client waits. The slots of its keys are held.
+    /// Blocks the client after its command found no data. The caller holds the keys' slots.
     #[cold]
     pub(crate) fn block(
         &mut self,
@@ -202,7 +202,7 @@ impl ExecutionContext<'_> {
         }
         let keyspace = self.node.keyspace;
         let mut indexes = Vec::new();
-        // They made sense before the command was executed.
+        // The keys were validated before execution.
         let _ = self.node.commands.registry().keys_of(data.id, data.argv, &mut indexes);
         let slots_of = |indexes: &mut dyn Iterator<Item = usize>| {
             let mut slots: Vec<Slot> = indexes.map(|index| slot_of(&data.argv[index])).collect();
@@ -232,8 +232,7 @@ impl ExecutionContext<'_> {
         let waiter: Waiter = wait.clone();
         let place = keyspace.wait_for(locked, wait.db, &keys, what.wanted, &waiter);
         wait.note();
-        // Against "change the role, then look who waits": either that look finds us, or ours finds
-        // the change.
+        // Pairs with the fence in `on_role`: either it sees this wait, or we see the role change.
         fence(Ordering::SeqCst);
         if self.node.role.load() != self.admission.word {
             wait.refuse(ROLE_CHANGED, true);
@@ -243,14 +242,17 @@ impl ExecutionContext<'_> {
         self.conn.blocked = Some(Box::new(Blocked { wait, _place: Some(place) }));
     }
 
-    /// Serves those who wait for keys that have become ready in the slots held, in order.
+    /// Serves, in order, the clients blocked on ready keys in the locked slots.
     ///
     /// # Errors
-    /// When somebody's command needs one more slot, which is taken: see [`serve_waiting_in`].
+    /// If a command needs another slot that is locked: see [`serve_waiting_in`].
     #[cold]
     pub(crate) fn serve_waiting(&mut self, locked: &mut Locked<'static>) -> Result<(), Missing> {
-        assert!(self.conn.propagated.is_none(), "those who wait see a transaction when it is over");
-        // A master that may not write at the moment: the keys stay ready until it may.
+        assert!(
+            self.conn.propagated.is_none(),
+            "blocked clients are served only after a transaction ends"
+        );
+        // While a master refuses writes, the keys stay ready for later.
         if self.admission.word.is_master() && self.admission.refusal(Flags::WRITE).is_some() {
             return Ok(());
         }
@@ -276,7 +278,7 @@ impl ExecutionContext<'_> {
         loop {
             let held = {
                 let (now, limits) = (self.admission.now, &self.admission.live.data.limits);
-                // To look is no use of the key: if its time has come, others will remove it.
+                // Only peek: leave an expired key for others to delete.
                 let policy = ExpiryPolicy::Hide;
                 let mut db = Db::new(node.keyspace, locked, key.db, now, policy, limits);
                 db.kind(&db.key(&key.key))
@@ -299,7 +301,7 @@ impl ExecutionContext<'_> {
                 match node.keyspace.try_lock(slot) {
                     Some(guard) => locked.insert_free(guard),
                     None if wait.needed.contains(&slot) => return Err(slot),
-                    // Its command goes without the key: there was nothing for it there.
+                    // Run without this key, which had no data for the command.
                     None => {}
                 }
             }
@@ -312,8 +314,8 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Runs the command of somebody who waits. `None` if it goes on waiting. Who takes less does not wait for a key
-    /// that has gone.
+    /// Runs a blocked command. Returns `None` if it stays blocked. A command that accepts partial
+    /// results stops waiting when its key is deleted.
     fn run_for(
         &mut self,
         wait: &Wait,
@@ -331,9 +333,9 @@ impl ExecutionContext<'_> {
         let data = DataCall { id: wait.id, flags: info.flags, run, argv, key: None, slot, actor };
         let db = std::mem::replace(&mut self.conn.db, wait.db);
         let replies = std::mem::replace(&mut self.conn.replies, Replies::On);
-        // What it reads it does not read for this connection.
+        // Do not track its reads for this connection.
         let listening = std::mem::replace(&mut self.conn.listening, false);
-        // It is that client's command, whoever runs it.
+        // Attribute the command to the blocked client.
         let client = std::mem::replace(&mut self.conn.client, wait.client.clone());
         let last_write = self.conn.last_write;
         let mut reply = Reply::new(Vec::new(), wait.protocol);
@@ -369,7 +371,7 @@ impl ExecutionContext<'_> {
         Some(Answer { bytes: reply.into_buffer(), word, executed, last: false })
     }
 
-    /// Somebody who waits may not do any more what it waits to do.
+    /// Rejects a blocked command that is no longer permitted.
     #[cold]
     fn refuse_waiting(&self, wait: &Wait, text: &str) -> Answer {
         let stats = &self.worker.stats;
@@ -377,15 +379,15 @@ impl ExecutionContext<'_> {
         stats.on_error(text);
         let mut reply = Reply::new(Vec::new(), wait.protocol);
         reply.error(text);
-        // Counted here, so not once more where it is delivered.
+        // Mark it as counted, so that delivery does not count it again.
         let executed = Some(ReplOffset(0));
         Answer { bytes: reply.into_buffer(), word: None, executed, last: false }
     }
 
-    /// Writes how the connection's wait has ended.
+    /// Writes the reply that ended the connection's wait.
     ///
     /// # Errors
-    /// When the reply may not leave any more: it was made in another role.
+    /// If the reply was produced in another role and may no longer be sent.
     pub(crate) fn deliver(&mut self, answer: Answer) -> Result<(), End> {
         if let Some(word) = answer.word {
             if word.is_managed() && word != self.admission.word {
@@ -404,7 +406,7 @@ impl ExecutionContext<'_> {
         Ok(())
     }
 
-    /// Nobody has executed the command, so nobody has counted it.
+    /// Updates the statistics for a command that was unblocked without being executed.
     fn count_unserved(&mut self, answer: &Answer) {
         let stats = &self.worker.stats;
         let counters = stats.command(usize::from(self.conn.last_command));
@@ -417,7 +419,7 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// The connection waits until there are so many copies of what it wrote.
+/// Blocks the connection until its writes have enough acknowledgements.
 pub(crate) fn wait_for_copies(conn: &mut Conn, copies: Copies, until: Option<UnixMillis>) {
     let wait = Arc::new(Wait {
         client: conn.client.clone(),
@@ -437,7 +439,7 @@ pub(crate) fn wait_for_copies(conn: &mut Conn, copies: Copies, until: Option<Uni
     conn.blocked = Some(Box::new(Blocked { wait, _place: None }));
 }
 
-/// Serves those who wait for ready keys of the slots held, for somebody without a connection.
+/// Serves the clients blocked on ready keys in the locked slots, for callers without a connection.
 ///
 /// # Errors
 /// See [`ExecutionContext::serve_waiting`].
@@ -461,7 +463,7 @@ pub(crate) fn serve(worker: &Rc<Worker>, locked: &mut Locked<'static>) -> Result
     result
 }
 
-/// Serves those who wait for ready keys of these slots, once all slots that it takes are free.
+/// Serves the clients blocked on ready keys in these slots, waiting for all required locks.
 pub(crate) async fn serve_waiting_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     for slot in slots {
         let mut needed = vec![slot];
@@ -476,11 +478,11 @@ pub(crate) async fn serve_waiting_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     worker.node.replication.wake();
 }
 
-/// Waits until the connection's command was served, ran out of time, or was ended. What the client
-/// sends meanwhile goes to `sent_ahead`.
+/// Waits until the blocked command is served, times out or is unblocked. Input received in the
+/// meantime goes to `sent_ahead`.
 ///
 /// # Errors
-/// When the client is gone.
+/// If the client disconnects.
 pub(crate) async fn sleep(
     worker: &Rc<Worker>,
     stream: &mut Stream,
@@ -488,7 +490,7 @@ pub(crate) async fn sleep(
     sent_ahead: &mut Vec<u8>,
 ) -> Result<Answer, End> {
     let node = &worker.node;
-    let blocked = conn.blocked.take().expect("only a connection that waits sleeps");
+    let blocked = conn.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
     let time_left = async {
         match wait.until {
@@ -513,7 +515,8 @@ pub(crate) async fn sleep(
             biased;
             () = wait.ended() => break,
             () = conn.mailbox.arrived() => {
-                // Messages come also to who waits; if the answer is there too, it was not first.
+                // Blocked clients still receive push messages. These precede a reply that arrives
+                // concurrently.
                 if let Err(end) = deliver_mail(worker, stream, conn).await {
                     wait.end(Answer { bytes: Vec::new(), word: None, executed: None, last: true });
                     return Err(end);
@@ -527,7 +530,7 @@ pub(crate) async fn sleep(
                 break;
             }
             () = &mut time_left => {
-                // If somebody was quicker, that is how it ended.
+                // No effect if the wait has just ended otherwise.
                 wait.time_out(node);
                 break;
             }
@@ -545,10 +548,10 @@ pub(crate) async fn sleep(
         return Err(End::Closed);
     }
     let answer = wait.state.lock().answer.take();
-    Ok(answer.expect("it has ended, and ends once"))
+    Ok(answer.expect("an ended wait has a reply"))
 }
 
-/// Reads what the client sends. False when it is gone.
+/// Buffers the client's input. Returns `false` on disconnect.
 async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>) -> bool {
     let read = poll_fn(|context| {
         let mut lent: Lent = worker.lend();
@@ -564,16 +567,16 @@ async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>
     read > 0
 }
 
-/// How `CLIENT UNBLOCK` ends a wait.
+/// The mode of `CLIENT UNBLOCK`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Force {
-    /// As if its time had run out.
+    /// As if the command had timed out.
     Timeout,
     /// With an error.
     Error,
 }
 
-/// Ends a client's wait. False if it does not wait.
+/// Unblocks a client. Returns `false` if it was not blocked.
 pub(crate) fn unblock(node: &Node, client: &Client, force: Force) -> bool {
     let Some(wait) = Wait::of(client) else { return false };
     match force {
@@ -582,7 +585,7 @@ pub(crate) fn unblock(node: &Node, client: &Client, force: Force) -> bool {
     }
 }
 
-/// To be called after a change of the role: nobody waits for what only a master could give.
+/// Call after a role change. Unblocks all clients if the node is no longer a master.
 pub(crate) fn on_role(node: &Node) {
     fence(Ordering::SeqCst);
     if node.role.load().is_master() {
@@ -593,7 +596,7 @@ pub(crate) fn on_role(node: &Node) {
     }
 }
 
-/// To be called after a change of the slots served here: who waits in another's is sent there.
+/// Call after the served slots change. Redirects clients blocked on slots that moved away.
 pub(crate) fn on_slots(node: &Node) {
     fence(Ordering::SeqCst);
     for wait in node.clients.all().iter().filter_map(|client| Wait::of(client)) {
@@ -605,6 +608,6 @@ pub(crate) fn on_slots(node: &Node) {
 
 impl std::fmt::Debug for Wait {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Wait({:?})", self.args)
+        write!(f, "BlockedCommand({:?})", self.args)
     }
 }

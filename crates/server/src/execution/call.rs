@@ -1,4 +1,4 @@
-//! What a command about the node is given, and the table of all commands with their handlers.
+//! The call context of node commands, and the command table.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -22,37 +22,37 @@ use crate::node::live::Live;
 use crate::node::role::RoleWord;
 use crate::services::observe::Attention;
 
-/// The outcome of a handler; on an error, what it had written is taken back.
+/// A handler's result. On an error, any partial reply is discarded.
 pub(crate) type CommandResult = Result<(), CmdError>;
 
 /// A handler's future: it stays on its worker.
 pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = CommandResult> + 'a>>;
 
-/// How a command about the node is run.
+/// The execution mode and handler of a node command.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
-    /// It answers at once, between other commands.
+    /// Replies immediately.
     Immediate(fn(&mut NodeCall<'_>) -> CommandResult),
-    /// It runs inside the worker barrier: nobody executes anything meanwhile. It must be quick.
+    /// Runs inside the worker barrier, while no other command does. Must be quick.
     Exclusive(fn(&mut NodeCall<'_>) -> CommandResult),
-    /// It may wait. Inside a transaction it runs with all slots held, and must not.
+    /// May wait, except inside a transaction, where it runs with all slots locked.
     Async(for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>),
-    /// The first function answers at once, unless it finds that it would have to wait: then the second one does.
+    /// A synchronous fast path, and an async fallback for when it returns `None`.
     ImmediateOrAsync(
         fn(&mut NodeCall<'_>) -> Option<CommandResult>,
         for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>,
     ),
-    /// It runs a script, under the locks of its keys.
+    /// Runs a script, under the locks of its keys.
     Script(Calls),
 }
 
-/// One command about the node: its row and its handler.
+/// A node command's table row and handler.
 pub(crate) struct NodeCommand {
-    /// All that the system knows of it. The rows of `subcommands` are added to it.
+    /// The command's metadata. The rows of `subcommands` are added to it.
     pub(crate) row: Command,
-    /// What runs it; `None` for a container, which needs a subcommand.
+    /// The handler; `None` for a container, which needs a subcommand.
     pub(crate) run: Option<Handler>,
-    /// Its second words.
+    /// The subcommands.
     pub(crate) subcommands: &'static [NodeCommand],
 }
 
@@ -62,51 +62,50 @@ impl NodeCommand {
         NodeCommand { row, run: Some(run), subcommands: &[] }
     }
 
-    /// A command that needs a second word.
+    /// A command that requires a subcommand.
     pub(crate) const fn container(row: Command, subcommands: &'static [NodeCommand]) -> Self {
         NodeCommand { row, run: None, subcommands }
     }
 }
 
-/// One execution of a command about the node.
+/// One execution of a node command.
 pub(crate) struct NodeCall<'c> {
-    /// The arguments, the command's name first; their number fits its arity.
+    /// The arguments, starting with the command name. The arity has been checked.
     pub(crate) argv: Args<'c>,
-    /// The connection that asks.
+    /// The calling connection.
     pub(crate) conn: &'c mut Conn,
     /// The node.
     pub(crate) node: &'c Arc<Node>,
     /// The worker that the connection belongs to.
     pub(crate) worker: &'c Rc<Worker>,
-    /// The settings of this moment.
+    /// The current settings.
     pub(crate) live: &'c Live,
-    /// From what on commands are looked at more closely.
+    /// Thresholds above which a command is inspected, e.g. for the slow log.
     pub(crate) attention: &'c Cell<Attention>,
-    /// Where the reply is written.
+    /// The reply buffer.
     pub(crate) reply: &'c mut Reply,
-    /// What changed, if it is to be propagated.
+    /// The changes to propagate.
     pub(crate) effects: &'c mut Effects,
     /// The time of the call.
     pub(crate) now: UnixMillis,
     /// Role and epoch of the call.
     pub(crate) word: RoleWord,
-    /// Inside a transaction: the slots it holds (all of them, if one of its commands is not about
-    /// single keys).
+    /// In a transaction, the locked slots: all of them if any command affects the whole keyspace.
     pub(crate) held: Option<&'c mut Locked<'static>>,
 }
 
 impl NodeCall<'_> {
-    /// The argument at `index`, which the arity or a check of `argv.len()` has made sure of.
+    /// The argument at `index`, whose presence the arity or a length check guarantees.
     pub(crate) fn arg(&self, index: usize) -> &[u8] {
         &self.argv[index]
     }
 
-    /// The argument at `index` as text; bytes that are none are shown as replacement characters.
+    /// The argument at `index`, lossily decoded as UTF-8.
     pub(crate) fn text(&self, index: usize) -> String {
         String::from_utf8_lossy(&self.argv[index]).into_owned()
     }
 
-    /// Whether the argument at `index` is this word, whatever its case.
+    /// Whether the argument at `index` equals `word`, ignoring case.
     pub(crate) fn is_word(&self, index: usize, word: &str) -> bool {
         self.argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
@@ -116,12 +115,12 @@ impl NodeCall<'_> {
         slotward_commands::parse_integer(&self.argv[index]).ok_or(CmdError::NotAnInteger)
     }
 
-    /// Whether a setting of `no`, `yes`, `local` allows this connection something.
+    /// Whether a `no`/`yes`/`local` setting permits this connection.
     pub(crate) fn is_allowed(&self, setting: &str) -> bool {
         setting == "yes" || (setting == "local" && self.conn.client.is_local())
     }
 
-    /// Works in one slot of a database, once the slot is free.
+    /// Locks a slot and runs `work` on one of its databases.
     pub(crate) async fn in_slot<R>(
         &mut self,
         slot: Slot,
@@ -131,7 +130,7 @@ impl NodeCall<'_> {
         self.in_slot_under(self.node.expiry_policy(), slot, db, work).await
     }
 
-    /// The same, with keys whose time has come treated in this way.
+    /// Like `in_slot`, with an explicit expiry policy.
     pub(crate) async fn in_slot_under<R>(
         &mut self,
         policy: ExpiryPolicy,
@@ -159,10 +158,11 @@ impl NodeCall<'_> {
         result
     }
 
-    /// Tells replicas and files of the keys that this view has found ended so far.
+    /// Propagates the keys that this view has expired to replicas and the AOF.
     pub(crate) fn propagate_expired(&mut self, view: &mut Db<'_>) {
         match &mut self.conn.propagated {
-            // Where they belong among the transaction's effects: it may have exchanged databases.
+            // Keep them in order among the transaction's effects, since it may have swapped
+            // databases.
             Some(kept) => {
                 let removed = self.node.take_expired(view).into_iter();
                 kept.extend(removed.map(|removal| (removal.db, removal.command)));
@@ -172,16 +172,16 @@ impl NodeCall<'_> {
     }
 }
 
-/// Who runs a command.
+/// The kind of a command's handler.
 #[derive(Clone, Copy)]
 pub(crate) enum Exec {
-    /// A handler of the data commands.
+    /// A data command.
     Data(fn(&mut slotward_commands::Call<'_>) -> CommandResult),
-    /// One of ours.
+    /// A node command.
     Node(Handler),
     /// A script.
     Script(Calls),
-    /// Nobody: a second word is missing.
+    /// No handler: a subcommand is required.
     Container,
 }
 
@@ -195,21 +195,21 @@ impl Exec {
     }
 }
 
-/// What the shell needs of a command with every execution, in one place.
+/// The command metadata needed on every execution.
 #[derive(Clone, Copy)]
 pub(crate) struct CommandInfo {
-    /// Who runs it.
+    /// The handler.
     pub(crate) exec: Exec,
-    /// Its properties.
+    /// The command flags.
     pub(crate) flags: Flags,
-    /// How many arguments it takes.
+    /// The accepted number of arguments.
     pub(crate) arity: Arity,
-    /// Where its keys are.
+    /// The key positions.
     pub(crate) shape: KeyShape,
-    /// Where the member is that it looks for in a collection, to be fetched before; 0 if nowhere.
+    /// Argument index of the collection member to prefetch; 0 if none.
     pub(crate) member: u16,
-    /// With so many arguments it looks at one key and takes constant time: other slots may be held meanwhile. 0 if
-    /// it never does.
+    /// The argument count at which the command touches one key in constant time, so that other
+    /// slots may stay locked. 0 if there is none.
     pub(crate) brief_with: usize,
 }
 
@@ -221,10 +221,11 @@ pub(crate) struct CommandTable {
 }
 
 impl CommandTable {
-    /// The data commands and those of the node (`families`), some called otherwise: see [`Renamed::new`].
+    /// Builds the table from the data commands and the node commands (`families`), applying
+    /// renames: see [`Renamed::new`].
     ///
     /// # Errors
-    /// When a name is bad.
+    /// If a rename is invalid.
     ///
     /// # Panics
     /// If rows and handlers do not fit each other.
@@ -269,18 +270,18 @@ impl CommandTable {
         &self.registry
     }
 
-    /// What is needed of a command with every execution.
+    /// The metadata needed to execute a command.
     #[inline]
     pub(crate) fn info(&self, id: CommandId) -> &CommandInfo {
         &self.infos[id.index()]
     }
 
-    /// Whether these words of a log name a command.
+    /// Whether these logged arguments name a known command.
     pub(crate) fn knows(&self, argv: Args<'_>) -> bool {
         matches!(self.registry.find(argv), Found::Command(_))
     }
 
-    /// The command that these words name.
+    /// Looks up a command sent by a client.
     #[inline]
     pub(crate) fn find(&self, argv: Args<'_>) -> Found {
         match &self.renamed {
@@ -289,18 +290,19 @@ impl CommandTable {
         }
     }
 
-    /// The same for a command of a log, where each has its own name.
+    /// Looks up a logged command, which always has its original name.
     pub(crate) fn find_logged(&self, argv: Args<'_>) -> Found {
         self.registry.find(argv)
     }
 
-    /// Whether commands go by other names than their own.
+    /// Whether any command has been renamed.
     #[inline]
     pub(crate) fn has_renamed(&self) -> bool {
         self.renamed.is_some()
     }
 
-    /// A command as logs have it, if a client has called it by another name.
+    /// Returns the command under its original name, for propagation, if the client used a renamed
+    /// one.
     #[inline]
     pub(crate) fn by_own_name(&self, argv: Args<'_>) -> Option<OwnedArgs> {
         self.renamed.as_ref()?.by_own_name(&self.registry, argv)

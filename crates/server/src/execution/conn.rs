@@ -1,6 +1,6 @@
-//! What a connection has said and what it waits for: all that its commands see and change.
+//! Per-connection state that commands read and modify.
 //!
-//! The connection's task owns it. What others may see of the connection lies in its [`Client`].
+//! Owned by the connection's task. State visible to other tasks is in its [`Client`].
 
 use std::future::Future;
 use std::pin::Pin;
@@ -35,60 +35,60 @@ use crate::services::tracking::Tracked;
 /// Whether the client wants replies (`CLIENT REPLY`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Replies {
-    /// Yes.
+    /// Send replies.
     On,
-    /// No.
+    /// Suppress all replies.
     Off,
-    /// Not to the command being executed, nor to the one after it.
+    /// Suppress the replies to this command and the next.
     SkipNext,
-    /// Not to this one.
+    /// Suppress the reply to this command.
     Skip,
 }
 
-/// What `REPLICAOF` asks for.
+/// The target of `REPLICAOF`.
 #[derive(Debug)]
 pub(crate) enum ReplicaOf {
-    /// To be a master.
+    /// Become a master.
     Nobody,
-    /// To follow the server at this host and port.
+    /// Replicate from this host and port.
     Master(String, u16),
 }
 
-/// A socket whose connection has become something else (a replica's link).
+/// A socket taken out of the command loop, e.g. for a replication link.
 pub(crate) struct DetachedConnection {
     /// The socket.
     pub(crate) stream: Stream,
-    /// What the peer had sent beyond the command that changed the connection.
+    /// Input received after the command that detached the connection.
     pub(crate) unread: Vec<u8>,
-    /// How others see the connection; it stays listed until the task ends.
+    /// The client list entry, which remains until the task ends.
     pub(crate) client: Arc<Client>,
     /// The worker it runs on.
     pub(crate) worker: Rc<Worker>,
-    /// What the peer said with `REPLCONF`.
+    /// The peer's `REPLCONF` options.
     pub(crate) handshake: Option<Box<Peer>>,
 }
 
-/// Goes on with a socket in another way; the socket is closed when its future ends.
+/// Takes over a detached socket, which is closed when the future completes.
 pub(crate) type Takeover =
     Box<dyn FnOnce(Rc<DetachedConnection>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
-/// Everything about a connection that its commands see and change.
+/// The state of a client connection.
 pub(crate) struct Conn {
-    /// How others see it.
+    /// The state shared with other tasks.
     pub(crate) client: Arc<Client>,
-    /// The database it works in.
+    /// The selected database.
     pub(crate) db: DbIndex,
     /// The protocol its replies are written in.
     pub(crate) protocol: Protocol,
-    /// Who it is; nobody before it has said so.
+    /// The authenticated user, if any.
     pub(crate) account: Option<Arc<Account>>,
-    /// What it may do, if that has to be looked at.
+    /// The user's permissions, if they need checking.
     pub(crate) rights: Rights,
-    /// It said `READONLY`: a replica may answer its reads.
+    /// Set by `READONLY`: a replica may serve its reads.
     pub(crate) readonly: bool,
     /// The next command may use a slot that is being imported.
     pub(crate) asking: bool,
-    /// Of the `MIGRATE` that sends keys over this connection.
+    /// The fencing token of the `MIGRATE` that sends keys over this connection.
     pub(crate) fence: Option<Box<fencing::Token>>,
     /// Commands queued since `MULTI`.
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -96,84 +96,83 @@ pub(crate) struct Conn {
     pub(crate) watched: WatchedKeys,
     /// Whether it wants replies.
     pub(crate) replies: Replies,
-    /// Replies that wait to be written tell of data: they may leave only in the role, epoch and lease
-    /// in which they were made. Others (`INFO`, errors, changes of the role itself)
-    /// always may.
+    /// Set while unwritten replies expose data. They may be sent only under the role, epoch and
+    /// lease they were produced in. Other replies (`INFO`, errors, role changes) can always be
+    /// sent.
     pub(crate) owed: Option<Owed>,
-    /// Where it is counted meanwhile.
+    /// The worker's count of connections with such replies.
     pub(crate) owed_count: OwedCount,
-    /// It ends once its replies are written.
+    /// Close after the replies are written.
     pub(crate) closing: bool,
-    /// It becomes something else once its replies are written.
+    /// Hand the socket over after the replies are written.
     pub(crate) takeover: Option<Takeover>,
-    /// What it said with `REPLCONF`.
+    /// The peer's `REPLCONF` options.
     pub(crate) replica: Option<Box<Peer>>,
-    /// How old the data may be that a replica shows it.
+    /// Maximum staleness of reads on a replica.
     pub(crate) staleness_max: Option<Millis>,
-    /// What it says about waiting for the in-sync set.
+    /// The `CLIENT WRITE-ACKS` mode.
     pub(crate) write_acks: WriteAcks,
-    /// Whether its replies wait for that.
+    /// Whether replies wait for the in-sync set.
     pub(crate) awaits_set: bool,
-    /// Of how much of the log the replies tell that wait to be written.
+    /// The log offset that the unwritten replies depend on.
     pub(crate) reply_offset: ReplOffset,
-    /// Where its last write ended in the log (`WAIT`).
+    /// The log offset after its last write (`WAIT`).
     pub(crate) last_write: ReplOffset,
-    /// While `EXEC` runs: what is to be propagated.
+    /// The effects to propagate, collected while `EXEC` runs.
     pub(crate) propagated: Option<Vec<(DbIndex, OwnedArgs)>>,
-    /// Its script, which stands still.
+    /// The suspended script, if any.
     pub(crate) running: Option<Box<Running>>,
-    /// How it debugs scripts.
+    /// The script debugging state.
     pub(crate) debug: Option<script::Debug>,
-    /// The microsecond that its script was told when it asked for the time: it stands still meanwhile.
+    /// The time returned to the running script, in microseconds. Frozen for the script's duration.
     pub(crate) script_micros: Option<i64>,
-    /// `EXEC` was just said.
+    /// `EXEC` was just received.
     pub(crate) exec_asked: bool,
-    /// Whom its transaction has the node follow, once it is over.
+    /// A `REPLICAOF` deferred until the transaction ends.
     pub(crate) master_wish: Option<ReplicaOf>,
-    /// What its last command asks of the cluster: it is answered when that is decided.
+    /// A cluster change requested by the last command, whose reply waits for the decision.
     pub(crate) wished: Option<Box<ClusterChange>>,
-    /// The number of its last command.
+    /// The ID of the last command.
     pub(crate) last_command: u16,
-    /// Its last command waits for a key.
+    /// Set while the last command is blocked.
     pub(crate) blocked: Option<Box<Blocked>>,
     /// Slots with ready keys whose clients could not be served with the command.
     pub(crate) unserved: Vec<Slot>,
-    /// What it has prepared for `HIMPORT`.
+    /// Fieldsets prepared for `HIMPORT`.
     pub(crate) fieldsets: Fieldsets,
-    /// What is to be pushed to it.
+    /// The queue of push messages.
     pub(crate) mailbox: Rc<Mailbox>,
-    /// It has subscribed to something or keeps copies of keys, or once did: it looks for messages
-    /// between commands.
+    /// Has used Pub/Sub or client tracking, so push messages are checked between commands.
     pub(crate) listening: bool,
-    /// The reply just written is a message, wanted or not.
+    /// The reply just written is a push message, which is never suppressed.
     pub(crate) pushed: bool,
     /// It has published something in this batch.
     pub(crate) published: bool,
-    /// Its reads are no uses of keys (`CLIENT NO-TOUCH`).
+    /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
     pub(crate) leaves_no_trace: bool,
-    /// Replies that its socket has not taken.
+    /// Replies that the socket has not accepted yet.
     pub(crate) output_buffer: Option<Box<OutputBuffer>>,
-    /// How it keeps copies of keys.
+    /// The client-side caching state.
     pub(crate) tracked: Option<Box<Tracked>>,
 }
 
-/// Why a conversation ended.
+/// The reason the command loop ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// One of the two sides wanted it.
+    /// Either side closed the connection.
     Closed,
-    /// Something else goes on with the socket.
+    /// The socket was handed over.
     TakenOver,
-    /// The node may not answer any more in the role under which it executed.
+    /// The node may no longer reply in the role under which it executed.
     Dropped,
 }
 
 impl Conn {
-    /// Notes that what is replied now tells of data as they were in this role and epoch (rule 10 of
-    /// docs/failover.md): it leaves under them or not at all.
+    /// Records that the current reply exposes data of this role and epoch, and may be sent only
+    /// while they hold (rule 10 of docs/internals/failover.md).
     ///
     /// # Panics
-    /// When replies of another term wait in the same batch: one test of the lease could not tell for
+    /// If replies of another term are pending in the batch, since one lease check cannot cover
     /// both.
     #[inline]
     pub(crate) fn guard(&mut self, word: RoleWord) {
@@ -181,7 +180,7 @@ impl Conn {
         self.tell_up_to(None);
     }
 
-    /// The same, for a reply that is about one slot: the caller notes of how much of the log it tells.
+    /// Like `guard`, for a single-slot reply. The caller records the log offset it depends on.
     #[inline]
     pub(crate) fn guard_in_slot(&mut self, word: RoleWord) {
         if self.owed.as_ref().is_none_or(|owed| owed.made_in != word) {
@@ -197,8 +196,7 @@ impl Conn {
         );
     }
 
-    /// A connection as it begins.
-    /// Its task is woken when something is published for it.
+    /// Creates a connection's initial state. `waker` is woken when a push message arrives.
     pub(crate) fn new(client: Arc<Client>, account: Option<Arc<Account>>, waker: Waker) -> Conn {
         client.account.store(account.clone());
         let mailbox = Rc::new(Mailbox::new(client.clone(), waker));
@@ -245,13 +243,13 @@ impl Conn {
         }
     }
 
-    /// Whether it keeps something between commands that others may want to see.
+    /// Whether it holds transaction, watch, subscription or tracking state.
     #[inline]
     pub(super) fn keeps(&self) -> bool {
         self.listening || self.transaction.is_some() || !self.watched.is_empty()
     }
 
-    /// Lets others see how much it keeps between commands.
+    /// Publishes the memory used by state held between commands.
     #[cold]
     pub(super) fn show_kept(&self) {
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes());
@@ -282,7 +280,7 @@ impl Conn {
         self.client.watched.store(0, Ordering::Relaxed);
     }
 
-    /// Speaks another version of the protocol from the next reply on.
+    /// Switches the protocol version, starting with the next reply.
     pub(crate) fn set_protocol(&mut self, protocol: Protocol, reply: &mut Reply) {
         self.protocol = protocol;
         reply.set_protocol(protocol);

@@ -1,4 +1,4 @@
-//! How many copies there are of what a connection wrote: `WAIT` counts replicas, `WAITAOF` disks.
+//! `WAIT` and `WAITAOF`: waiting until a connection's writes are replicated or fsynced.
 
 use std::pin::pin;
 
@@ -12,18 +12,18 @@ use crate::node::Node;
 
 const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
-/// Copies that somebody wants of the log up to an offset.
+/// The acknowledgements required for a log offset.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Copies {
-    /// Up to here.
+    /// The offset to be acknowledged.
     pub(crate) offset: ReplOffset,
     replicas: usize,
-    /// Only what is on disk counts, also this node's own: so many are wanted here.
+    /// For `WAITAOF`, the required local count. If set, only fsynced data counts.
     on_disk: Option<usize>,
 }
 
 impl Copies {
-    /// How many there are: here, and at replicas.
+    /// Returns the local and replica acknowledgement counts.
     fn count(&self, node: &Node) -> (usize, usize) {
         let replicas = &node.replication.replicas;
         match self.on_disk {
@@ -40,13 +40,13 @@ impl Copies {
         here >= self.on_disk.unwrap_or(0) && elsewhere >= self.replicas
     }
 
-    /// Why they can never be there.
+    /// The error reply if the target can never be met.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
         let wants_here = self.on_disk.is_some_and(|wanted| wanted > 0);
         (wants_here && node.aof.is_off()).then_some(NO_LOG)
     }
 
-    /// Tells how many there are.
+    /// Writes the current counts as the reply.
     pub(crate) fn write(&self, node: &Node, reply: &mut Reply) {
         let (here, elsewhere) = self.count(node);
         if self.on_disk.is_some() {
@@ -56,15 +56,15 @@ impl Copies {
         reply.integer(elsewhere as i64);
     }
 
-    /// Waits until they are there.
+    /// Waits until the target is met.
     ///
     /// # Errors
-    /// The reply, when they never will be.
+    /// The error reply if it never can be.
     pub(crate) async fn gather(&self, node: &Node) -> Result<(), &'static str> {
         loop {
             let mut acked = pin!(node.replication.replicas.acked().notified());
             let mut synced = pin!(node.aof.synced().notified());
-            // Before the look, so that a copy made in between is not missed.
+            // Register before checking, to avoid a lost wakeup.
             acked.as_mut().enable();
             synced.as_mut().enable();
             if let Some(refusal) = self.refusal(node) {
@@ -130,9 +130,9 @@ fn deadline(call: &NodeCall<'_>, index: usize) -> Result<Option<UnixMillis>, Cmd
 }
 
 fn wait_for(call: &mut NodeCall<'_>, copies: Copies, until: Option<UnixMillis>) -> CommandResult {
-    // What replicas have acknowledged, they have of this term's master.
+    // Acknowledgements are valid only for the current term.
     call.conn.guard(call.word);
-    // A transaction holds its slots: it asks, but does not wait.
+    // A transaction holds its slots, so it replies without blocking.
     if copies.are_there(call.node) || call.held.is_some() {
         copies.write(call.node, call.reply);
         return Ok(());

@@ -1,4 +1,4 @@
-//! Commands on data: their slots, their handler, their effects.
+//! Executes data commands: locks slots, calls the handler, propagates effects.
 
 use slotward_commands::{Call, CommandId, EventClass, Flags, Found, take_removals};
 use slotward_keyspace::{Db, Key, Locked};
@@ -16,9 +16,9 @@ pub(crate) type DataHandler = fn(&mut Call<'_>) -> CommandResult;
 
 /// One execution of a data command.
 pub(crate) struct DataCall<'a> {
-    /// Its number.
+    /// The command ID.
     pub(crate) id: CommandId,
-    /// Its properties.
+    /// The command flags.
     pub(crate) flags: Flags,
     /// Its handler.
     pub(crate) run: DataHandler,
@@ -28,7 +28,7 @@ pub(crate) struct DataCall<'a> {
     pub(crate) key: Option<Key<'a>>,
     /// Its slot, if all its keys lie in one.
     pub(crate) slot: Option<Slot>,
-    /// The client whose command it is.
+    /// The ID of the calling client.
     pub(crate) actor: u64,
 }
 
@@ -76,7 +76,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Refuses a command; but where its key lives is said first: another node may well serve it.
+    /// Rejects a command. A redirect takes precedence, since another node may be able to serve it.
     #[cold]
     fn refuse_routed(
         &mut self,
@@ -85,7 +85,7 @@ impl ExecutionContext<'_> {
         prepared: &Prepared,
         refusal: &'static str,
     ) -> Flow {
-        // The shard changes its master at this moment: who executes the command is known shortly.
+        // A handover is in progress: wait until the new master is known.
         if self.node.pause.held() != Paused::Nothing {
             return Flow::Wait(Wait::Pause(true));
         }
@@ -134,7 +134,7 @@ impl ExecutionContext<'_> {
         self.call(data, locked)
     }
 
-    /// Executes a data command for which everything has been waited for: its slots are `locked`.
+    /// Resumes a parked data command whose slots are now `locked`.
     pub(crate) fn resume(
         &mut self,
         prepared: &Prepared,
@@ -148,11 +148,11 @@ impl ExecutionContext<'_> {
         if let Some(refusal) = self.admission.refusal(info.flags) {
             return self.refuse_routed(id, info.flags, prepared, refusal);
         }
-        // Its rights may have gone while the slots were waited for.
+        // Permissions may have been revoked while waiting for the slots.
         if self.conn.is_to_be_checked(id, argv) && self.is_refused(id, info.flags, argv) {
             return Flow::Next;
         }
-        // It may have begun meanwhile.
+        // A pause may have started in the meantime.
         if let Some(wait) = Self::waits(self.node.pause.of_data(), info.flags) {
             return Flow::Wait(wait);
         }
@@ -170,7 +170,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Calls the handler of a data command, appends its effects, counts.
+    /// Calls the handler, propagates its effects and updates the statistics.
     #[inline]
     fn call(&mut self, data: &DataCall<'_>, locked: &mut Locked<'static>) -> Flow {
         let start = self.reply.len();
@@ -204,7 +204,7 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) -> CommandResult {
         self.effects.clear();
-        // Changes only while nobody is inside the barrier, so not before the effects are appended.
+        // This changes only in a barrier action, so it is stable until the effects are appended.
         self.effects.set_heard(self.node.replication.wants_writes());
         self.conn.guard_in_slot(self.admission.word);
         let admission = self.admission;
@@ -257,9 +257,9 @@ impl ExecutionContext<'_> {
         if self.effects.changes() > 0 || self.effects.rewritten().is_some() || !expired.is_empty() {
             self.propagate(data.slot, data.argv, expired);
         }
-        // What is staged tells of all that the slot has seen when it enters the log.
+        // Staged writes record the slot's log dependency when they are appended.
         if self.conn.awaits_set && !self.worker.staged.is_in_slot() {
-            // Of a transaction or a script nothing is in the log yet.
+            // The effects of a transaction or script are not in the log yet.
             let slot = data.slot.filter(|_| self.conn.propagated.is_none());
             self.conn.tell_up_to(slot.map(|slot| self.node.replication.end_of(slot)));
         }

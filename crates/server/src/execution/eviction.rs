@@ -1,12 +1,12 @@
-//! Making room: which keys go when `maxmemory` is reached.
+//! Key eviction at `maxmemory`.
 //!
-//! Those whose time has come go before any that lives, whatever the policy.
+//! Expired keys are removed before any live key, whatever the policy.
 //!
-//! Some keys are drawn, and the best of them for the policy wait in a small pool with those of
-//! earlier draws; the best of the pool goes. So few draws come close to the order of all keys.
-//! Before a key goes it is looked at again: one that was used meanwhile stays.
+//! Keys are sampled into a small pool that keeps the best candidates across rounds, so a few
+//! samples approximate the exact order. The best candidate is rechecked before eviction, and spared
+//! if it was accessed in the meantime.
 //!
-//! Who makes room holds no slot and only tries those of its victims.
+//! Eviction starts with no slot locked and only uses `try_lock`.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -26,36 +26,36 @@ use crate::platform::clock;
 use crate::services::eviction::{Candidate, Order, Policy, Pool, patience, score};
 use crate::services::observe::Storm;
 
-/// Draws that find nothing in a row until it is held for said that nothing can go.
+/// Consecutive failed attempts after which nothing is considered evictable.
 const FRUITLESS_MAX: u32 = 64;
 
-/// For how long it counts as known how much memory is in use beside the data, while keys go.
+/// Maximum age of the measured non-data memory usage during eviction.
 const FRESH_MS: u64 = 3;
 
-/// One of so many slots that follow each other is taken where only keys that expire may go.
+/// Volatile policies pick randomly among this many consecutive slots.
 const SLOTS_PER_LOOK: u64 = 4;
 
-/// Where slots have no more keys than this in the mean, a look takes all that are there...
+/// Up to this average number of keys per slot, whole slots are sampled.
 const FEW_PER_SLOT: u64 = 16;
-/// ...up to so many.
+/// Maximum keys sampled from one slot.
 const KEYS_PER_LOOK: usize = 32;
 
-/// Databases with keys that may go, and how many they have.
+/// The number of evictable keys in each database that has any.
 type Counts = SmallVec<[(DbIndex, u64); 4]>;
 
-/// Removes keys until memory is below the limit. False if it is not and no key may go, so that a
-/// command which needs memory is refused. When it takes long it is left for later, which is no
-/// failure: `maxmemory-eviction-tenacity` says how long.
+/// Evicts keys until memory is below the limit. Returns `false` if it is still above and nothing is
+/// evictable, so commands that allocate are refused. Exceeding the time budget
+/// (`maxmemory-eviction-tenacity`) defers the rest and is not a failure.
 pub(crate) fn make_room(worker: &Worker, live: &Live) -> bool {
     let (node, settings) = (&worker.node, &live.settings);
     let policy = Policy::named(settings.maxmemory_policy);
-    // A key too many is no great loss, unlike a write that is refused.
+    // Evicting one key too many is cheaper than wrongly refusing a write.
     let fresh_ms = if policy.is_some() { FRESH_MS } else { 1 };
     if !node.exceeds_memory(settings.maxmemory, fresh_ms) {
         return true;
     }
     if node.expiry_policy() != ExpiryPolicy::Delete {
-        // Nothing may be removed at the moment, and so nothing will be added.
+        // While deletions are not allowed, neither are writes.
         return policy.is_some();
     }
     let (begun, patience) = (Instant::now(), patience(settings.maxmemory_eviction_tenacity));
@@ -75,8 +75,8 @@ pub(crate) fn make_room(worker: &Worker, live: &Live) -> bool {
     has_room
 }
 
-/// Makes room when the tasks that are under way have had their turn; if no key may go, the next command that
-/// needs memory is told.
+/// Evicts after the currently ready tasks have run. If nothing is evictable, the next command that
+/// allocates gets the error.
 pub(crate) async fn make_room_soon(worker: Rc<Worker>) {
     let _inside = worker.participant.enter();
     worker.node.measure_memory();
@@ -110,14 +110,14 @@ fn evict_until_room(
     true
 }
 
-/// What came of an attempt to remove a key.
+/// The result of an eviction attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Drawn {
-    /// A key is gone.
+    /// A key was evicted.
     Gone,
-    /// The slots that were tried were held, or had no such key any more.
+    /// The sampled slots were locked or had no candidates.
     Missed,
-    /// There is no key that may go.
+    /// No key is evictable.
     NoneMayGo,
 }
 
@@ -142,7 +142,7 @@ impl Round<'_> {
         if any { Drawn::Missed } else { Drawn::NoneMayGo }
     }
 
-    /// Draws keys and offers them to the pool. False if there are none of the kind.
+    /// Samples keys into the pool. Returns `false` if none is evictable.
     fn draw(&mut self) -> bool {
         let wanted = match self.policy.order {
             Order::Random => 1,
@@ -167,13 +167,14 @@ impl Round<'_> {
         true
     }
 
-    /// Draws all keys of slots that follow each other: where slots have few, that takes fewer of them.
+    /// Samples all keys of consecutive slots, which needs fewer visits when slots are sparse.
     fn draw_neighbours(&mut self, counts: &Counts, total: u64, wanted: usize) {
         let Some((db, mut slot)) = self.place(counts, total) else { return };
         let mut seen = 0;
-        // A slot may be held, or without keys of this kind by now.
+        // A slot may be locked, or have no evictable keys by now.
         for _ in 0..8 * wanted + 8 {
-            // The first slot behind a gap would be found too often. Those after it are found alike.
+            // Skip the first slot, which is biased towards slots after a gap. The following ones
+            // are not.
             let Some(next) = self.next_slot(db, slot.get() + 1) else { return };
             slot = next;
             let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
@@ -192,12 +193,12 @@ impl Round<'_> {
         }
     }
 
-    /// Draws a few keys each of slots anywhere.
+    /// Samples a few keys from each of several random slots.
     fn draw_scattered(&mut self, counts: &Counts, total: u64, wanted: usize) {
         let mut seen = 0;
         let keys: u64 = self.dbs().map(|db| self.node.keyspace.dbsize(db)).sum();
         let crowded = 4 * keys / Slot::COUNT as u64 + 2;
-        // A slot may be empty by now, or held, or without keys of this kind.
+        // A slot may be locked, or have no evictable keys by now.
         for _ in 0..8 * wanted + 8 {
             if seen >= wanted {
                 return;
@@ -208,8 +209,8 @@ impl Round<'_> {
             let (order, pool) = (self.policy.order, &mut *self.pool);
             let random = self.random.next_u64();
             let mut held = view(self.node, self.live, db, self.now, &mut locked);
-            // Slots are drawn alike, so one with few keys is passed over the more often: every key
-            // shall have the same chance.
+            // Rejection sampling: slots are chosen uniformly, so skip small ones more often to give
+            // every key the same chance.
             let here = held.slot_len(slot) as u64;
             if here > 0 && random % crowded >= here {
                 continue;
@@ -228,7 +229,7 @@ impl Round<'_> {
         (0..self.node.keyspace.databases()).map(DbIndex)
     }
 
-    /// A database that has keys which may go, and a slot that is likely to have some of them.
+    /// Picks a database with evictable keys, and a slot likely to hold some.
     fn place(&mut self, counts: &Counts, total: u64) -> Option<(DbIndex, Slot)> {
         let mut nth = self.random.below(total);
         let (db, _) = counts.iter().find(|(_, here)| {
@@ -239,7 +240,7 @@ impl Round<'_> {
         let from = self.random.below(Slot::COUNT as u64) as u16;
         let mut slot = self.next_slot(*db, from)?;
         if self.policy.volatile {
-            // Those behind a gap would be drawn too often, and there are many gaps where few keys end.
+            // Reduce the bias towards slots after a gap. Gaps are common when few keys have a TTL.
             for _ in 0..self.random.below(SLOTS_PER_LOOK) {
                 slot = self.next_slot(*db, slot.get() + 1).unwrap_or(slot);
             }
@@ -247,7 +248,7 @@ impl Round<'_> {
         Some((*db, slot))
     }
 
-    /// The first slot from this number on, and around, that has keys which may go.
+    /// The first slot with evictable keys at or after `from`, wrapping around.
     fn next_slot(&self, db: DbIndex, from: u16) -> Option<Slot> {
         let keyspace = self.node.keyspace;
         let next = |from| match self.policy.volatile {
@@ -258,7 +259,7 @@ impl Round<'_> {
         behind.or_else(|| next(Slot::ZERO))
     }
 
-    /// Removes a candidate. False if it is not what it was any more.
+    /// Evicts a candidate. Returns `false` if it is locked or no longer qualifies.
     fn evict(&mut self, candidate: &Candidate) -> bool {
         let keyspace = self.node.keyspace;
         let key = keyspace.key(&candidate.key);
@@ -267,7 +268,7 @@ impl Round<'_> {
         let order = self.policy.order;
         let mut held = view(self.node, self.live, candidate.db, self.now, &mut locked);
         let Some(info) = held.object_info(&key) else {
-            // Its time had come: room was made all the same.
+            // If it expired, that also freed memory.
             return self.node.propagate_expired(&mut held) > 0;
         };
         let expires_at = held.expires_at(&key).flatten();

@@ -1,11 +1,10 @@
-//! Executing commands: what every command passes, and which way it goes then.
+//! Command dispatch, and the checks common to all commands.
 //!
-//! Everything here runs between two awaits of a connection's task. What cannot be done at once
-//! (a slot is taken, several slots are needed, a command waits by its nature) is handed back as a
-//! [`Wait`], and the connection does it with an await in the right places (`parked`).
+//! Everything here is synchronous. A command that cannot complete immediately (its slots are
+//! locked, or it is async) returns a [`Wait`], which the connection's task awaits in `parked`.
 //!
-//! **Invariant:** role and ownership are looked at under the lock of the slot; effects are appended
-//! to the log before that lock is given up.
+//! **Invariant:** role and ownership are checked under the slot lock, and effects are appended to
+//! the log before it is released.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use crate::node::Node;
 use crate::platform::clock::Ticks;
 use crate::services::pause::Paused;
 
-/// What a command is executed with.
+/// The context in which a command executes.
 pub(crate) struct ExecutionContext<'t> {
     /// The node.
     pub(crate) node: &'t Arc<Node>,
@@ -35,50 +34,50 @@ pub(crate) struct ExecutionContext<'t> {
     pub(crate) worker: &'t Rc<Worker>,
     /// The connection.
     pub(crate) conn: &'t mut Conn,
-    /// What holds for the batch.
+    /// The batch's admission state.
     pub(crate) admission: &'t Admission,
-    /// Where replies go.
+    /// The reply buffer.
     pub(crate) reply: &'t mut Reply,
-    /// Where effects go.
+    /// The command's effects.
     pub(crate) effects: &'t mut Effects,
     /// When the last command ended.
     pub(crate) last: &'t mut Ticks,
-    /// What the commands of the group were decoded from.
+    /// The buffer that the group was decoded from.
     pub(crate) input: &'t [u8],
 }
 
-/// What became of a command.
+/// The result of attempting a command.
 #[derive(Debug)]
 pub(crate) enum Flow {
-    /// It is done, one way or the other.
+    /// Completed or rejected.
     Next,
     /// It has to wait for something first.
     Wait(Wait),
-    /// Role, epoch or pause are no longer those of the view; nothing was executed.
+    /// The role, epoch or pause state changed since admission. Nothing was executed.
     Outdated,
 }
 
-/// What a command has to wait for.
+/// The reason a command is parked.
 #[derive(Debug)]
 pub(crate) enum Wait {
-    /// Its slot, which somebody else holds.
+    /// Its slot is locked.
     Slot(Slot),
     /// Several slots.
     Slots,
-    /// It waits by its nature.
+    /// An async or exclusive node command.
     Node(CommandId),
     /// It runs the queued commands of a transaction.
     Exec,
-    /// A pause; whether it may write.
+    /// A pause is in effect. The flag is set if the command may write.
     Pause(bool),
-    /// The slots of more keys, which its handler has found.
+    /// Additional slots that its handler discovered.
     More,
-    /// It is a script, and waits for this.
+    /// A precondition of a script.
     Script(script::Before),
 }
 
 impl ExecutionContext<'_> {
-    /// Executes one command as far as that is possible at once.
+    /// Executes one command as far as possible without waiting.
     #[inline]
     pub(crate) fn run(&mut self, prepared: &Prepared, argv: Args<'_>, slots: &[Slot]) -> Flow {
         let Found::Command(id) = prepared.found() else {
@@ -144,8 +143,8 @@ impl ExecutionContext<'_> {
         self.reject(id, &text)
     }
 
-    /// Why a command with these flags may not be executed, if it may not. Makes room if memory is used
-    /// up, also before those that need none: no slot is held here.
+    /// The error reply if a command with these flags is refused. Also enforces `maxmemory`, even
+    /// for commands that do not allocate, since no slot is locked here.
     #[inline]
     pub(crate) fn admission(&mut self, flags: Flags) -> Option<&'static str> {
         let refusal = self.admission.refusal(flags);
@@ -156,7 +155,7 @@ impl ExecutionContext<'_> {
             self.append_staged();
             let has_room = eviction::make_room(self.worker, &self.admission.live);
             if self.conn.listening {
-                // That keys went comes before the reply of the command that they went for.
+                // Eviction messages precede the reply of the command that triggered them.
                 self.deliver_messages();
             }
             return (!has_room && flags.has(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
@@ -164,7 +163,7 @@ impl ExecutionContext<'_> {
         refusal
     }
 
-    /// What a command with these flags has to wait for during a pause, if it has.
+    /// The wait that this pause imposes on a command with these flags, if any.
     pub(crate) fn waits(paused: Paused, flags: Flags) -> Option<Wait> {
         match paused {
             Paused::Nothing => None,

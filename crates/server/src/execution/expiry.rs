@@ -1,10 +1,10 @@
-//! Expiry: removes keys and fields whose time has come, as fast as they come.
+//! Active expiry of keys and hash fields.
 //!
-//! Every worker takes part, in short stretches between which its connections have their turns. Slots are dealt out in
-//! blocks to whoever has time, so that none waits for a worker that is busy. How soon a worker looks again depends on
-//! how much it has found: hardly more than one of [`KEYS_PER_DEAD`] keys that end should be one that has ended. A
-//! stretch removes somewhat more keys than clients have added since the last one: so there are never many, whatever
-//! the clients write, and no stretch takes much longer than their writes did.
+//! Every worker takes part, in short time slices between its connections' turns. Workers claim
+//! blocks of slots, so no slot waits for a busy worker. The cycle interval adapts so that at most
+//! about 1 in [`KEYS_PER_STALE`] volatile keys is already expired. Each slice removes slightly more
+//! keys than clients added since the last one. This bounds the backlog under any workload, and no
+//! slice takes much longer than those writes did.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -21,31 +21,31 @@ use crate::node::live::Live;
 use crate::platform::clock;
 use crate::services::observe::Storm;
 
-/// Between two looks for keys whose time has come, while there are few.
+/// Interval between cycles while few keys expire.
 const PERIOD: Duration = Duration::from_millis(100);
-/// The same while there are many: the timer knows no shorter time.
+/// Interval while many keys expire: the timer's resolution.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
-/// So many keys that end are there, at least, for each that should be gone.
+/// Target: at most one expired key per this many volatile keys.
 const KEYS_PER_DEAD: u64 = 100;
-/// So few that should be gone are no reason to look more often.
+/// This many expired keys are always tolerated.
 const DEAD_MIN: u64 = 50;
-/// At a stretch, before the connections of the worker have a turn, per unit of `active-expire-effort`.
+/// Time slice added per unit of `active-expire-effort`.
 const STRETCH_PER_EFFORT: Duration = Duration::from_micros(100);
-/// The same on top of it.
+/// Base length of a time slice.
 const STRETCH: Duration = Duration::from_micros(100);
-/// The longest stretch: it goes on for as long as clients have written more than is removed...
+/// Limit for extending a slice while expiry lags behind client writes.
 const STRETCH_MAX: Duration = Duration::from_micros(500);
-/// ...but may always take as long as they have just had, up to this.
+/// A slice may also match the CPU time that clients just used, up to this limit.
 const STRETCH_ALIKE_MAX: Duration = Duration::from_millis(10);
-/// Slots that are visited together, so that memory is read for all of them at once.
+/// Number of slots prefetched together.
 const TOGETHER: usize = 8;
-/// Keys looked at in one slot before its lock is given up.
+/// Keys examined per slot lock acquisition.
 const KEYS_PER_LOCK: usize = 64;
-/// The same where others want the slot, too, so that it took a wait to get it.
+/// Keys examined per acquisition of a contended slot.
 const KEYS_PER_WAIT: usize = 512;
-/// How long a wait for a slot takes at most; then it is left for the next time.
+/// Timeout for locking a slot, after which it is left for the next cycle.
 const WAIT_MAX: Duration = Duration::from_millis(5);
-/// Slots that are dealt out together.
+/// Number of slots that a worker claims at a time.
 const BLOCK: u16 = 256;
 const BLOCKS: u16 = Slot::COUNT / BLOCK;
 
@@ -54,21 +54,21 @@ const _: () = assert!(BLOCKS * BLOCK == Slot::COUNT && 65_536 % BLOCKS as u32 ==
 
 type SomeSlots = SmallVec<[Slot; TOGETHER]>;
 
-/// Whose turn it is.
+/// A round-robin cursor over blocks of slots, shared by all workers.
 #[derive(Debug, Default)]
 pub(crate) struct Rota {
     next: AtomicU16,
 }
 
 impl Rota {
-    /// The slots that have not been looked at for the longest time.
+    /// Claims the least recently visited block.
     fn next_block(&self) -> Range<u16> {
         let first = self.next.fetch_add(1, Ordering::Relaxed) % BLOCKS * BLOCK;
         first..first + BLOCK
     }
 }
 
-/// Removes what is due for as long as the node runs, on this worker.
+/// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (mut pause, mut looked_at, mut debt) = (PERIOD, Instant::now(), Debt::default());
     loop {
@@ -87,7 +87,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     }
 }
 
-/// Only a master removes keys: its replicas hear of it from the log.
+/// Only a master expires keys. Replicas get the deletions through the log.
 fn is_allowed(node: &Node) -> bool {
     node.active_expiry.load(Ordering::Relaxed)
         && !node.timers_paused.load(Ordering::Relaxed)
@@ -101,31 +101,32 @@ fn keys_that_end(node: &Node) -> u64 {
     keys + keyspace.hashes_with_ending_fields() as u64
 }
 
-/// How long to wait when `removed` keys were found in the time since the last look, and so many are left.
+/// The delay before the next cycle, given that `removed` keys expired within `elapsed` and `left`
+/// volatile keys remain.
 fn pause_after(elapsed: Duration, removed: u64, left: u64) -> Duration {
     let bearable = (left / KEYS_PER_DEAD).max(DEAD_MIN);
     let next = elapsed.as_secs_f64() * bearable as f64 / removed.max(1) as f64;
-    // Keys end in bursts, so one look that finds nothing does not say much.
+    // Keys expire in bursts, so back off gradually after an empty cycle.
     let longest = (2 * elapsed).clamp(PERIOD_MIN, PERIOD);
     Duration::from_secs_f64(next.min(PERIOD.as_secs_f64())).clamp(PERIOD_MIN, longest)
 }
 
-/// How many keys a worker removes before its connections have their next turn. Whoever gives keys an end pays for it:
-/// where nobody does, what is left from before can take its time.
+/// The number of keys a worker should expire before yielding. It grows as clients set TTLs; without
+/// such writes, a backlog is cleared gradually.
 #[derive(Debug, Default)]
 struct Debt {
     keys: u64,
-    /// How many keys that end there had ever been when this was last looked at.
+    /// Volatile plus expired keys at the last update.
     known: u64,
 }
 
 impl Debt {
-    /// Adds this worker's share of what clients have written since the last look.
+    /// Adds this worker's share of the volatile keys written since the last update.
     fn grow(&mut self, node: &Node) {
         let expired = node.stats.rare.expired_keys.load(Ordering::Relaxed);
         let known = keys_that_end(node) + expired;
         let new = known.saturating_sub(self.known) / node.worker_count().max(1) as u64;
-        // Somewhat more than come, so that there are fewer in the end.
+        // Remove more than arrive, so that the backlog shrinks.
         self.keys += new + new / 4;
         self.known = known;
     }
@@ -137,10 +138,10 @@ struct Cycle<'w> {
     live: std::sync::Arc<Live>,
     debt: &'w mut Debt,
     removed: u64,
-    /// When the present stretch began.
+    /// Start of the current time slice.
     begun: Instant,
     stretch: Duration,
-    /// How long the present stretch may become.
+    /// Maximum length of the current time slice.
     longest: Duration,
 }
 
@@ -155,7 +156,7 @@ impl<'w> Cycle<'w> {
     async fn run(mut self) -> u64 {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
-            // What becomes due meanwhile is for the next time, or this one might never end.
+            // Leave keys that expire from now on for the next cycle, so that this one terminates.
             let (now, mut slots) = (clock::unix_now(), node.expiry.next_block());
             let mut due = SomeSlots::new();
             loop {
@@ -176,8 +177,8 @@ impl<'w> Cycle<'w> {
         self.removed
     }
 
-    /// Removes due keys of these slots and leaves those of them in the list that have more. Returns those that
-    /// somebody else holds.
+    /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the slots
+    /// that were locked.
     fn visit(&mut self, slots: &mut SomeSlots, now: UnixMillis) -> SomeSlots {
         let _inside = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
@@ -205,7 +206,7 @@ impl<'w> Cycle<'w> {
         self.debt.keys = self.debt.keys.saturating_sub(removed as u64);
     }
 
-    /// Takes its turn where others queue for the slot: it would never be found free.
+    /// Queues for a contended slot, on which `try_lock` might never succeed.
     async fn wait_for(&mut self, slot: Slot, now: UnixMillis) {
         self.end_stretch();
         let held = tokio::time::timeout(WAIT_MAX, self.worker.lock(slot)).await;
@@ -222,11 +223,11 @@ impl<'w> Cycle<'w> {
         elapsed > self.stretch && (self.debt.keys == 0 || elapsed > self.longest)
     }
 
-    /// Lets the connections of the worker have their turns.
+    /// Yields to the worker's connections.
     async fn rest(&mut self) {
         self.worker.node.stats.rare.expiry_cut_short.fetch_add(1, Ordering::Relaxed);
         self.end_stretch();
-        // A time in which the worker had no processor was nobody's turn, and clients have waited for it already.
+        // Measure CPU time: while the worker was descheduled, clients were waiting too.
         let rested = clock::thread_time();
         self.worker.give_way().await;
         self.begun = Instant::now();
@@ -241,8 +242,8 @@ impl<'w> Cycle<'w> {
     }
 }
 
-/// Removes keys of a slot that were due then, looking at about so many. Returns how many it has removed; `None` if
-/// nothing may be removed there at the moment. The caller is inside the barrier.
+/// Removes a slot's keys that had expired by `now`, examining about `budget`. Returns the count, or
+/// `None` if deletion is currently not allowed. The caller is inside the barrier.
 fn expire(
     worker: &Worker,
     live: &Live,
@@ -251,7 +252,7 @@ fn expire(
     now: UnixMillis,
 ) -> Option<usize> {
     let (node, slot) = (&worker.node, guard.slot());
-    // The owner says when a key ends; a copy of it may be about to get another end.
+    // Only the slot's owner expires keys: a copy may be about to get a new TTL.
     if node.expiry_policy() != ExpiryPolicy::Delete || node.moves.hides(slot) {
         return None;
     }
@@ -268,16 +269,17 @@ fn expire(
     Some(node.count_expired(removed - fields, &hashes))
 }
 
-/// What came of an attempt to make room by removing what is due.
+/// The result of freeing memory by removing expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// There is room, or there will be: more is due than could be removed now.
+    /// Memory is below the limit, or more expired keys remain to be removed.
     Made,
-    /// Nothing is due any more.
+    /// No expired keys remain.
     Lacking,
 }
 
-/// Removes what is due until there is room, for no longer than `patience`. The caller is inside the barrier.
+/// Removes expired keys until memory is below the limit or `time_limit` elapses. The caller is
+/// inside the barrier.
 pub(crate) fn make_room(worker: &Worker, live: &Live, patience: Option<Duration>) -> Room {
     let (node, now) = (&worker.node, clock::unix_now());
     if !node.active_expiry.load(Ordering::Relaxed) || worker.nothing_due.get() == now {
@@ -300,7 +302,7 @@ pub(crate) fn make_room(worker: &Worker, live: &Live, patience: Option<Duration>
             }
         }
     }
-    // Who holds a slot gives it up in a moment, unless it is a script that takes long.
+    // A locked slot will be free shortly, unless a long-running script holds it.
     if is_taken && !node.barrier.has_long_stays() {
         return Room::Made;
     }

@@ -1,12 +1,13 @@
-//! Writes that survive their master (`write-acks insync`): a reply leaves when everybody who may succeed
-//! this node holds what it tells.
+//! Synchronous replication (`write-acks insync`): a reply is sent once every promotable replica has
+//! the data it exposes.
 //!
-//! The control plane says whose copies count, replicas acknowledge each piece of the stream as they have
-//! applied it, and the least that all of them hold is the high-water mark. A connection waits only if its
-//! replies tell of something above it: a write of its own, or what somebody else has just written to a slot
-//! that it read. So what was answered is never taken back, nor what was read. Nobody else waits.
+//! The control plane defines the in-sync set, replicas acknowledge the stream as they apply it, and
+//! their minimum offset is the high-water mark. A connection waits only if its replies depend on a
+//! later offset: its own write, or a recent write to a slot it read. So neither acknowledged writes
+//! nor observed reads are rolled back. Other connections do not wait.
 //!
-//! **Invariant:** what was answered to a connection in this mode is in the log of whoever is promoted.
+//! **Invariant:** any data returned to a connection in this mode is in the log of whichever node is
+//! promoted.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -25,47 +26,47 @@ use crate::node::role::RoleWord;
 use crate::platform::clock;
 use crate::services::gates::Gates;
 
-/// What replies become whose time has run out. Nobody can say whether they will hold.
+/// The error that replaces a reply after a timeout. The write may or may not survive.
 const UNCONFIRMED: &str = "UNCONFIRMED it was executed, but not all in-sync replicas have it yet: it \
                            may be lost if this master fails";
-/// The same for an `ASK`, whose command was not executed.
+/// The replacement for an `ASK` redirect, whose command was not executed.
 const ASK_UNCONFIRMED: &[u8] =
     b"-TRYAGAIN not all in-sync replicas know yet that the keys have moved\r\n";
 
-/// Why writes are refused where nobody could keep the promise.
+/// The error for writes on an unmanaged node, which has no in-sync set.
 pub(crate) const NO_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
-/// Everything that there is in the log.
+/// An offset that stands for the whole log.
 const ALL: ReplOffset = ReplOffset(u64::MAX);
 
 /// Which replies wait for the in-sync set (`CLIENT WRITE-ACKS`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum WriteAcks {
-    /// As the settings say.
+    /// Use the `write-acks` setting.
     #[default]
     Default,
-    /// None.
+    /// No reply waits.
     Async,
-    /// All that tell of data.
+    /// All replies that expose data wait.
     InSync,
 }
 
-/// What the node knows of its in-sync set.
+/// The node's view of its in-sync set.
 pub(crate) struct InSync {
     water: Mutex<HighWater>,
-    /// Replies may leave that tell of the log up to here.
+    /// The high-water mark: replies that depend on the log up to here may be sent.
     mark: AtomicU64,
-    /// Connections that asked for the mode, and others who wait for acknowledgements.
+    /// Number of connections in this mode, plus other users of prompt acknowledgements.
     asked: AtomicUsize,
-    /// Replies that wait.
+    /// Number of connections with held replies.
     waiting: AtomicUsize,
-    /// How often they were to look at their time and role.
+    /// Incremented to make waiters recheck their timeout and lease.
     ticks: AtomicU64,
     gates: Arc<Gates>,
 }
 
 impl InSync {
-    /// Nobody is known yet. Who waits is told at these gates.
+    /// Creates an empty set. Progress wakes the given held replies.
     pub(crate) fn new(gates: Arc<Gates>) -> InSync {
         InSync {
             water: Mutex::default(),
@@ -77,18 +78,18 @@ impl InSync {
         }
     }
 
-    /// Whether anybody's replies wait for the set.
+    /// Whether any connection or the settings use this mode.
     #[inline]
     pub(crate) fn is_used(&self, node: &Node) -> bool {
         self.asked.load(Ordering::Relaxed) > 0 || node.live.load().in_sync
     }
 
-    /// From now on the copies of these members count.
+    /// Sets the members whose acknowledgements are required.
     pub(crate) fn set_awaited(&self, epoch: Epoch, members: Vec<Member>) {
         self.change(|water| water.set_awaited(epoch, members));
     }
 
-    /// A replica, on a link of this epoch, has the log up to here.
+    /// Records a replica's acknowledgement, received on a link of this epoch.
     pub(crate) fn on_ack(&self, epoch: Epoch, from: Member, offset: ReplOffset) {
         self.change(|water| water.on_ack(epoch, from, offset));
     }
@@ -103,7 +104,7 @@ impl InSync {
         }
     }
 
-    /// Up to where everybody holds the log, and how many others that are.
+    /// Returns the high-water mark and the number of awaited replicas.
     pub(crate) fn status(&self, log_end: ReplOffset) -> (ReplOffset, usize) {
         let water = self.water.lock();
         (water.mark().min(log_end), water.awaited().len())
@@ -113,7 +114,8 @@ impl InSync {
         self.mark.load(Ordering::SeqCst) < reply_offset.0
     }
 
-    /// Has replicas acknowledge everything at once, whether or not clients wait.
+    /// Registers or unregisters a request for immediate acknowledgements, even with no waiting
+    /// clients.
     pub(crate) fn hurry(&self, wanted: bool) {
         if wanted {
             self.asked.fetch_add(1, Ordering::SeqCst);
@@ -122,7 +124,7 @@ impl InSync {
         }
     }
 
-    /// Has those look again who wait: their time, or the lease, may have run out.
+    /// Wakes the waiters to check for a timeout or an expired lease.
     pub(crate) fn tick(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.ticks.fetch_add(1, Ordering::SeqCst);
@@ -131,21 +133,21 @@ impl InSync {
     }
 }
 
-/// Where the log ended when each slot was last changed: what a reply from there tells of.
+/// The log offset of each slot's last change, which replies about that slot depend on.
 pub(crate) struct SlotEnds {
     of_slot: Box<[AtomicU64]>,
-    /// The same for changes of several slots, and for what was there before.
+    /// The offset of the last multi-slot change, or the initial offset.
     of_all: AtomicU64,
 }
 
 impl SlotEnds {
-    /// Everything up to here was there before.
+    /// Initializes every slot to `end`.
     pub(crate) fn new(end: ReplOffset) -> SlotEnds {
         let of_slot = (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect();
         SlotEnds { of_slot, of_all: AtomicU64::new(end.0) }
     }
 
-    /// Notes a change. To be called under the lock of the slot, or of all of them.
+    /// Records a change. Call with the affected slots locked.
     #[inline]
     pub(crate) fn note(&self, slot: Option<Slot>, end: ReplOffset) {
         match slot {
@@ -154,7 +156,7 @@ impl SlotEnds {
         }
     }
 
-    /// What a reply tells of that was made under the lock of this slot.
+    /// The offset that a reply produced under this slot's lock depends on.
     #[inline]
     pub(crate) fn get(&self, slot: Slot) -> ReplOffset {
         let of_slot = self.of_slot[slot.index()].load(Ordering::Relaxed);
@@ -172,7 +174,7 @@ impl Conn {
         self.write_acks = acks;
     }
 
-    /// Looks anew whether its replies wait for the in-sync set.
+    /// Recomputes whether replies wait for the in-sync set.
     #[inline]
     pub(crate) fn look_at_acks(&mut self, word: RoleWord, by_default: bool) {
         let wanted = match self.write_acks {
@@ -180,45 +182,47 @@ impl Conn {
             WriteAcks::Async => false,
             WriteAcks::InSync => true,
         };
-        // A replica shows what its master may have told nobody yet.
+        // A replica may expose writes that its master has not acknowledged yet.
         self.awaits_set = wanted && word.is_managed() && word.is_master();
     }
 
-    /// Notes that a reply tells of data as they were when the log ended there.
+    /// Records that a reply depends on the log up to `end`; `None` means all of it.
     #[inline]
     pub(crate) fn tell_up_to(&mut self, end: Option<ReplOffset>) {
         self.reply_offset = self.reply_offset.max(end.unwrap_or(ALL));
     }
 
-    /// Notes that a command which may wait has told of any data, in this role. What was noted before it began has
-    /// left with the replies of that time. In the other mode such a reply may outlast the role.
+    /// Records that an async command's reply depends on the whole log, in this role. Earlier
+    /// dependencies were cleared when the preceding replies were flushed. In async mode such a
+    /// reply may outlast the role.
     pub(crate) fn tell_of_all(&mut self, word: RoleWord) {
         if self.awaits_set {
             self.guard(word);
         }
     }
 
-    /// What the in-sync set has to hold before the replies made so far may leave, if it does not yet.
+    /// The offset that the in-sync set must reach before pending replies are sent, unless it
+    /// already has.
     #[inline]
     pub(crate) fn awaited_offset(&mut self, node: &Node) -> Option<ReplOffset> {
         let reply_offset = std::mem::take(&mut self.reply_offset);
         if !self.awaits_set || reply_offset == ReplOffset(0) {
             return None;
         }
-        // Whoever joins the set is asked for what the log held after he was announced here. Either this sees
-        // the announcement, or that sees our write.
+        // A joining replica must catch up to the log end read after it was registered here. Either
+        // we see its registration, or that read sees our write.
         fence(Ordering::SeqCst);
         Some(reply_offset.min(node.replication.offset()))
             .filter(|reply_offset| node.in_sync.lacks(*reply_offset))
     }
 }
 
-/// Waits until the whole in-sync set holds the log up to `told`, and gives the replies that may leave then:
-/// errors, if that takes too long. `made_in` is the role in which they were made; if it is over, the caller
-/// finds that out.
+/// Waits until the in-sync set reaches `reply_offset`. Returns the replies to send, replaced by
+/// errors on timeout. `made_in` is the role they were produced in; the caller checks that it still
+/// holds.
 ///
 /// # Errors
-/// When no true reply can be made any more.
+/// If the replies time out and cannot be replaced by errors.
 pub(crate) async fn confirmed<'r>(
     worker: &Worker,
     reply_offset: ReplOffset,
@@ -233,7 +237,7 @@ pub(crate) async fn confirmed<'r>(
         {
             return Some(true);
         }
-        // Few wait so long that the time matters.
+        // Most waits end before the next tick, so skip reading the clock.
         if node.in_sync.ticks.load(Ordering::SeqCst) == ticks {
             return None;
         }
@@ -251,7 +255,7 @@ pub(crate) async fn confirmed<'r>(
     unconfirmed(replies).map(Cow::Owned).ok_or(End::Dropped)
 }
 
-/// The replies with an error in place of each that is none; messages stay as they are.
+/// Replaces each non-error reply with an error. Push messages are unchanged.
 fn unconfirmed(mut replies: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     while !replies.is_empty() {

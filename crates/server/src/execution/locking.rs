@@ -1,8 +1,8 @@
-//! The one way to several slots: first the gate, then the slots in ascending order.
+//! Locking several slots: first the multi-slot lock, then the slots in ascending order.
 //!
-//! Whoever holds a slot while he waits for another has passed the gate: with others, who all take slots in the same
-//! order, or alone, and then in any order. So nobody can deadlock. And an action of the barrier, which passes the gate
-//! alone, finds no slot held by somebody who is not inside.
+//! A task that waits for a slot while holding another must hold the multi-slot lock: shared, with
+//! slots taken in ascending order, or exclusive, in any order. This rules out deadlock. A barrier
+//! action holds the lock exclusively, so it finds no slot held by a task outside the barrier.
 
 use slotward_keyspace::Locked;
 use slotward_types::Slot;
@@ -12,40 +12,40 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::barrier::{Barrier, Inside};
 
-/// How somebody has passed the gate of operations on several slots.
+/// A guard of the multi-slot lock.
 pub(crate) enum Gate {
-    /// Not at all: he needs one slot.
+    /// Not held: at most one slot is needed.
     None,
-    /// With others: he takes slots in ascending order.
+    /// Shared: slots must be locked in ascending order.
     Shared { _guard: OwnedRwLockReadGuard<()> },
-    /// Alone: he may wait for any slot.
+    /// Exclusive: slots may be locked in any order.
     Alone { _guard: OwnedRwLockWriteGuard<()> },
 }
 
 impl Gate {
-    /// Passes the gate with others.
+    /// Acquires the lock in shared mode.
     async fn shared(barrier: &Barrier) -> Gate {
         Gate::Shared { _guard: barrier.several().clone().read_owned().await }
     }
 
-    /// Passes the gate alone.
+    /// Acquires the lock exclusively.
     pub(crate) async fn alone(barrier: &Barrier) -> Gate {
         Gate::Alone { _guard: barrier.several().clone().write_owned().await }
     }
 
-    /// The same if nobody else has passed it.
+    /// Tries to acquire the lock exclusively, without waiting.
     pub(crate) fn try_alone(barrier: &Barrier) -> Option<Gate> {
         let guard = barrier.several().clone().try_write_owned().ok()?;
         Some(Gate::Alone { _guard: guard })
     }
 
-    /// Whether he has passed it alone.
+    /// Whether the lock is held exclusively.
     pub(crate) fn is_alone(&self) -> bool {
         matches!(self, Gate::Alone { .. })
     }
 }
 
-/// Locks slots, given in ascending order, once they are free. What is returned last is to be dropped first.
+/// Locks slots, given in ascending order. Drop the returned guards in reverse order.
 pub(crate) async fn lock<'w>(
     worker: &'w Worker,
     slots: &[Slot],
@@ -58,17 +58,17 @@ pub(crate) async fn lock<'w>(
     (gate, inside, locked)
 }
 
-/// The same for somebody who has passed the gate, if he needs to.
+/// Like [`lock`], for a caller that already has its multi-slot guard.
 ///
 /// # Panics
-/// When he has not, and needs several slots.
+/// If several slots are requested without the multi-slot lock.
 pub(crate) async fn lock_behind<'w>(
     gate: &Gate,
     worker: &'w Worker,
     slots: &[Slot],
 ) -> (Inside<'w>, Locked<'static>) {
     let is_behind = !matches!(gate, Gate::None);
-    assert!(is_behind || slots.len() < 2, "several slots are locked behind the gate");
+    assert!(is_behind || slots.len() < 2, "locking several slots requires the multi-slot lock");
     let mut locked = Locked::new();
     let Some((last, first)) = slots.split_last() else {
         return (worker.participant.enter(), locked);
@@ -82,14 +82,14 @@ pub(crate) async fn lock_behind<'w>(
     (inside, locked)
 }
 
-/// Locks another slot for somebody who has passed the gate alone and is inside.
+/// Locks another slot. The caller holds the multi-slot lock exclusively and is inside the barrier.
 pub(crate) async fn lock_one_more<'w>(
     worker: &'w Worker,
     slot: Slot,
     inside: &mut Option<Inside<'w>>,
     locked: &mut Locked<'static>,
 ) {
-    // The worker serves others meanwhile, and they go inside by its seat.
+    // Release the worker's barrier flag, which its other connections use in the meantime.
     let stay = worker.node.barrier.stay();
     *inside = None;
     let (entered, guard) = worker.lock(slot).await;
@@ -107,16 +107,18 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(Gate, Locked<'sta
     Some((gate, lock_free(node, slots)?))
 }
 
-/// Locks slots, given in ascending order, for an action of the barrier: it has passed the gate.
+/// Tries to lock slots, given in ascending order, from a barrier action, which already holds the
+/// multi-slot lock.
 ///
 /// # Panics
-/// When no such action runs.
+/// If no barrier action is running.
 pub(crate) fn lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
-    assert!(node.barrier.is_acting(), "only an action of the barrier needs no gate");
+    assert!(node.barrier.is_acting(), "must be called from a barrier action");
     lock_free(node, slots)
 }
 
-/// Locks slots, given in ascending order, for somebody who stays outside of the barrier: he needs the gate also for one.
+/// Locks slots, given in ascending order, from outside the barrier. This requires the multi-slot
+/// lock even for one slot.
 pub(crate) async fn lock_outside(
     node: &Node,
     slots: impl Iterator<Item = Slot>,

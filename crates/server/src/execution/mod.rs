@@ -1,4 +1,4 @@
-//! A command from its admission to its effects.
+//! Command execution, from admission to propagation.
 
 pub(crate) mod admission;
 pub(crate) mod apply;
@@ -33,7 +33,7 @@ pub(crate) mod writing;
 
 use crate::node::Node;
 
-/// To be called after a change of the slots served here: whoever waits, listens or keeps copies there is told.
+/// Call after the served slots change. Notifies affected blocked, tracking and subscribed clients.
 pub(crate) fn on_slots(node: &Node) {
     blocking::on_slots(node);
     node.tracking.on_slots(|slot| node.may_read(slot));

@@ -1,4 +1,4 @@
-//! Commands about the node: what they are given, and what follows when they have run.
+//! Executes node commands, then propagates and audits them.
 
 use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::Locked;
@@ -8,7 +8,7 @@ use crate::execution::call::{CommandInfo, CommandResult, Handler, NodeCall};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 
 impl ExecutionContext<'_> {
-    /// Runs one of our own commands that answers at once; hands the others back.
+    /// Runs a node command if it can reply immediately; otherwise returns its wait.
     pub(super) fn node_command(
         &mut self,
         id: CommandId,
@@ -57,7 +57,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Runs a handler of ours that does not wait.
+    /// Runs a synchronous node handler.
     pub(crate) fn node_now(
         &mut self,
         id: CommandId,
@@ -74,7 +74,7 @@ impl ExecutionContext<'_> {
         self.settle_node(id, start, outcome, argv);
     }
 
-    /// What a handler of ours is given.
+    /// Builds the call context for a node handler.
     pub(crate) fn node_call<'c>(
         &'c mut self,
         argv: Args<'c>,
@@ -95,7 +95,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Appends the effects of a command of ours, tells operators of it if they want to know, and counts it.
+    /// Propagates, audits and counts a node command.
     pub(crate) fn settle_node(
         &mut self,
         id: CommandId,
@@ -108,7 +108,7 @@ impl ExecutionContext<'_> {
         self.node.tracking.flush();
     }
 
-    /// What follows a command of ours, whether it ran alone or in a transaction.
+    /// Propagates and audits a node command, inside or outside a transaction.
     pub(crate) fn propagate_and_audit(
         &mut self,
         id: CommandId,

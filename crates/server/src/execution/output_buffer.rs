@@ -1,12 +1,11 @@
-//! Replies that a client's socket does not take.
+//! Buffers replies that the client's socket does not accept.
 //!
-//! While somebody reads more slowly than he is answered, nothing more is read from him. But who has
-//! much to ask may read no answers before he has asked everything: then each side would wait for the
-//! other. So a client that takes nothing for a moment is read from all the same, and its replies are
-//! kept, up to `client-output-buffer-limit`.
+//! A slow reader gets backpressure: its input is no longer read. But a client may send a whole
+//! pipeline before reading any reply, which would deadlock. So after a short stall, reading resumes
+//! and replies are buffered, up to `client-output-buffer-limit`.
 //!
-//! **Invariant:** what is kept leaves before anything that is made later, and only in the role in which
-//! it was made.
+//! **Invariant:** buffered replies are sent before later ones, and only in the role they were
+//! produced in.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,31 +21,31 @@ use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
 use crate::services::clients::mark;
 
-/// Who takes nothing for so long may be waiting for us to read.
+/// Reading resumes after the client has accepted no output for this long.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// How often it is looked whether a limit has been exceeded for too long.
+/// Interval between checks of the soft limit.
 const LOOK: Duration = Duration::from_secs(1);
-/// Replies that are kept together: smaller ones are put behind each other.
+/// Minimum chunk size. Small replies share a chunk.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Replies that are kept for a client that has not authenticated.
+/// Maximum output buffered for an unauthenticated client.
 const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 
-/// What waits for one client.
+/// The pending output of one client.
 #[derive(Debug, Default)]
 pub(crate) struct OutputBuffer {
-    /// In pieces, so that nothing is reserved or moved as it grows.
+    /// Chunked, so that growth never reallocates.
     pieces: VecDeque<Vec<u8>>,
-    /// How much of the first has been written.
+    /// Bytes of the first chunk already written.
     written: usize,
     bytes: usize,
-    /// Memory that the pieces take.
+    /// Total capacity of the chunks.
     held: usize,
-    /// The role in which they were made, if it matters.
+    /// The role the replies were produced in, if they expose data.
     made_in: Option<RoleWord>,
-    /// It took nothing when it was given time.
+    /// The client accepted nothing within the stall timeout.
     is_stuck: bool,
-    /// When the first of them was kept.
+    /// The time buffering started.
     since: Option<Instant>,
 }
 
@@ -66,7 +65,7 @@ impl OutputBuffer {
         }
     }
 
-    /// Writes as much as the socket takes. Whether it took something.
+    /// Writes as much as the socket accepts. Returns whether anything was written.
     fn write(&mut self, worker: &Worker, stream: &Stream) -> io::Result<bool> {
         let before = self.bytes;
         while let Some(first) = self.pieces.front() {
@@ -91,7 +90,7 @@ impl OutputBuffer {
 }
 
 impl Conn {
-    /// What the class of this connection may leave unread.
+    /// The output buffer limit of this connection's class.
     fn output_limit(&self, worker: &Worker) -> BufferLimit {
         let live = worker.node.live.load();
         match self.client.is(mark::SUBSCRIBED) {
@@ -100,7 +99,7 @@ impl Conn {
         }
     }
 
-    /// Writes what the socket takes of what waits; whether nothing waits any more.
+    /// Writes buffered output without blocking. Returns whether the buffer is now empty.
     fn write_buffered(&mut self, worker: &Worker, stream: &Stream) -> Result<bool, End> {
         let Some(output) = &mut self.output_buffer else { return Ok(true) };
         if output.made_in.is_some_and(|made_in| !worker.node.role.may_reply(made_in)) {
@@ -119,7 +118,7 @@ impl Conn {
         Ok(left == 0)
     }
 
-    /// Ends a client that has left too much unread for too long.
+    /// Closes a client that exceeds its output buffer limit.
     fn check_buffered(&mut self, worker: &Worker) -> Result<(), End> {
         let limit = self.output_limit(worker);
         if self.client.is_killed() {
@@ -137,7 +136,8 @@ impl Conn {
         Ok(())
     }
 
-    /// Waits until the socket takes something, or for so long. Whether nothing waits any more.
+    /// Waits until the socket is writable, then writes. Returns whether the buffer is empty, or
+    /// `None` on timeout.
     async fn wait_buffered(
         &mut self,
         worker: &Worker,
@@ -152,7 +152,7 @@ impl Conn {
     }
 }
 
-/// Replies have waited since then for a client to read them.
+/// Records how long replies waited for the client, as a latency event.
 fn note_wait(worker: &Worker, since: Option<Instant>) {
     let ms = since.map_or(0, |since| since.elapsed().as_millis() as u64);
     if ms > 0 {
@@ -161,7 +161,7 @@ fn note_wait(worker: &Worker, since: Option<Instant>) {
     }
 }
 
-/// Keeps replies that the socket did not take, behind those that wait already.
+/// Appends replies that the socket did not accept to the output buffer.
 #[cold]
 pub(crate) fn keep(
     worker: &Worker,
@@ -186,14 +186,14 @@ pub(crate) fn keep(
     }
 }
 
-/// Returns when nothing waits any more, or when it is time to read on.
+/// Waits until the output is drained, or the client stalls and reading must resume.
 #[inline]
 pub(crate) async fn be_patient(
     worker: &Worker,
     stream: &Stream,
     conn: &mut Conn,
 ) -> Result<(), End> {
-    // On the heap, so that connections that keep up stay small.
+    // Boxed to keep the connection's future small.
     match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stuck) {
         true => Box::pin(give_time(worker, stream, conn)).await,
         false => Ok(()),
@@ -207,7 +207,7 @@ async fn give_time(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<
             Some(false) => conn.check_buffered(worker)?,
             None => {
                 conn.output_buffer.iter_mut().for_each(|output| output.is_stuck = true);
-                // It may never read them.
+                // Record it now: the client may never read.
                 note_wait(worker, conn.output_buffer.as_ref().and_then(|output| output.since));
                 return conn.check_buffered(worker);
             }
@@ -215,7 +215,7 @@ async fn give_time(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<
     }
 }
 
-/// Waits until everything has been written: before a connection sleeps, ends or becomes something else.
+/// Writes all buffered output. Call before a connection blocks, closes or is handed over.
 pub(crate) async fn drain(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<(), End> {
     while conn.output_buffer.is_some() {
         conn.check_buffered(worker)?;
@@ -224,7 +224,7 @@ pub(crate) async fn drain(worker: &Worker, stream: &Stream, conn: &mut Conn) -> 
     Ok(())
 }
 
-/// Looks after what waits while its connection waits for bytes.
+/// Writes buffered output while the connection waits for input.
 pub(crate) fn poll(
     worker: &Worker,
     stream: &Stream,

@@ -1,7 +1,7 @@
-//! Replies that tell of data and have not been written yet.
+//! Tracks unwritten replies that expose data.
 //!
-//! A connection may hold them for a while: it rests in a long batch, or waits for a slot, the disk or replicas.
-//! They can leave only under the master's lease. So a master that hands over waits for them first.
+//! A connection may hold them while it yields in a long batch, or waits for a slot, the disk or
+//! replicas. They can be sent only under the master's lease, so a handover waits for them first.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use crate::node::role::RoleWord;
 
-/// Rounds of a worker in which connections get on that wait for nothing but their turn.
+/// Worker rounds to yield, so that runnable connections can write.
 const ROUNDS: usize = 16;
-/// How long those are waited for that need more. Commands are held meanwhile.
+/// Maximum wait for the remaining connections. Commands are paused in the meantime.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// How many connections of a worker owe replies.
+/// The number of a worker's connections with pending replies.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OwedCount(Rc<Cell<usize>>);
 
-/// The replies that one connection owes. It is counted while this exists.
+/// Counts one connection as having pending replies, until dropped.
 #[derive(Debug)]
 pub(crate) struct Owed {
     /// The role in which they were made.
@@ -34,12 +34,12 @@ impl OwedCount {
         Owed { made_in, count: self.clone() }
     }
 
-    /// Whether nobody owes anything.
+    /// Whether no replies are pending.
     pub(crate) fn is_zero(&self) -> bool {
         self.0.get() == 0
     }
 
-    /// Waits a moment until nobody owes anything. The caller sees to it that nothing more is executed.
+    /// Waits briefly until no replies are pending. The caller must have paused execution.
     pub(crate) async fn settled(&self) {
         let begun = Instant::now();
         for round in 0.. {

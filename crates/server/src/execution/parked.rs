@@ -26,8 +26,8 @@ use crate::platform::stream::Stream;
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
 
-/// Waits for what the command at `index` of the group needs, and does it. False if the command is
-/// to be tried once more.
+/// Waits for the requirements of the command at `index`, then runs it. Returns `false` if it must
+/// be retried.
 pub(crate) async fn wait(
     batch: &mut Batch<'_>,
     stream: &Stream,
@@ -66,7 +66,7 @@ pub(crate) async fn wait(
         Wait::Node(id) => {
             let mut is_done = exclusive_at_once(batch, buffer, index, id).await;
             if !is_done {
-                // It may take long; what was asked before it is answered now.
+                // This may be slow, so flush earlier replies first.
                 let flags = batch.worker.node.commands.info(id).flags;
                 match flags.has(Flags::READ) {
                     true => batch.flush_before_query(stream).await?,
@@ -106,7 +106,7 @@ async fn run_script(
     done
 }
 
-/// Waits for the slots of a command with several keys, and does it.
+/// Locks the slots of a multi-key command and runs it.
 async fn with_several(batch: &mut Batch<'_>, buffer: &[u8], index: usize) -> Result<bool, End> {
     let worker = batch.worker;
     let prepared = batch.scratch.group[index];
@@ -124,7 +124,7 @@ fn is_done(flow: Flow) -> bool {
     matches!(flow, Flow::Next)
 }
 
-/// Waits for what a command needs. `None` if a script holds it for too long; the client has been told.
+/// Awaits `wait`. If a script blocks it for too long, replies `BUSY` and returns `None`.
 async fn or_busy<T>(
     batch: &mut Batch<'_>,
     index: usize,
@@ -142,8 +142,8 @@ async fn or_busy<T>(
     }
 }
 
-/// Repeats a command that finds keys while it runs until it holds the slots of all of them. Whoever has
-/// passed the gate of several slots alone may wait for any.
+/// Retries a command that discovers keys as it runs, until all their slots are locked. The
+/// exclusive multi-slot lock allows waiting for any slot.
 async fn with_more(batch: &mut Batch<'_>, buffer: &[u8], index: usize) -> Result<bool, End> {
     let worker = batch.worker;
     let gate = Gate::alone(&worker.node.barrier);
@@ -182,8 +182,8 @@ fn resume(
     Ok(flow)
 }
 
-/// Runs a command inside the worker barrier if nobody has to be waited for. False if somebody has, or the command is
-/// not of that kind; then nothing is done.
+/// Runs an exclusive command if the worker barrier is available immediately. Otherwise, or for
+/// other commands, does nothing and returns `false`.
 async fn exclusive_at_once(
     batch: &mut Batch<'_>,
     buffer: &[u8],
@@ -206,7 +206,7 @@ async fn exclusive_at_once(
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));
-        // The sentinels decide; it asks them again when it may wait.
+        // A cluster change needs the sentinels, so retry on the async path.
         let is_decided = context.conn.wished.take().is_none();
         if is_decided {
             context.settle_node(id, start, outcome, argv);
@@ -223,14 +223,14 @@ async fn exclusive_at_once(
     is_done
 }
 
-/// False if a pause has begun meanwhile and nothing was executed.
+/// Runs a node command. Returns `false`, without executing it, if a pause has started.
 async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: CommandId) -> bool {
     let node = batch.worker.node.clone();
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let argv = prepared.argv(buffer, &spans);
     let Exec::Node(handler) = node.commands.info(id).exec else {
-        unreachable!("only commands of the node wait by their nature")
+        unreachable!("Wait::Node requires a node command")
     };
     batch.scratch.effects.clear();
     let start = batch.scratch.reply.len();
@@ -238,7 +238,7 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
     match handler {
         Handler::Immediate(run) => batch.context().node_now(id, run, argv),
         Handler::Exclusive(run) => is_done = exclusive(batch, &node, (id, run), argv).await,
-        Handler::Script(_) => unreachable!("scripts wait in their own way"),
+        Handler::Script(_) => unreachable!("scripts use Wait::Script"),
         Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
             let mut context = batch.context();
             let outcome = run(&mut context.node_call(argv, None)).await;
@@ -249,9 +249,8 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
     is_done
 }
 
-/// Runs a command inside the worker barrier. If it asks something of the cluster, it is answered when that
-/// is decided; it looks again when somebody else's change came first. False if it has to wait for the end of
-/// a pause.
+/// Runs a command inside the worker barrier. If it requests a cluster change, waits for the
+/// decision and retries on conflict. Returns `false` if it must wait for a pause to end.
 async fn exclusive(
     batch: &mut Batch<'_>,
     node: &Arc<Node>,
@@ -267,7 +266,7 @@ async fn exclusive(
         let mut context = batch.context();
         let mut is_paused = false;
         let action = node.barrier.run(|| {
-            // It begins in the barrier, too, and whoever began it relies on it.
+            // Recheck: a pause also starts inside the barrier, and its initiator relies on it.
             is_paused = of_data && node.pause.stops(writes);
             if is_paused {
                 return;
@@ -294,7 +293,7 @@ async fn exclusive(
             }
             return true;
         };
-        let control = node.control.get().expect("who wishes something has asked for it");
+        let control = node.control.get().expect("a cluster change requires the control plane");
         let Err(refusal) = control.change_for(&batch.conn.client, *change).await else {
             return true;
         };
@@ -306,7 +305,7 @@ async fn exclusive(
     }
 }
 
-/// The outcome of a handler that has nothing to wait for, since all slots are held.
+/// Polls a handler once. With all slots locked it should not need to wait.
 pub(crate) fn at_once(mut later: HandlerFuture<'_>) -> CommandResult {
     match Pin::new(&mut later).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => outcome,

@@ -1,4 +1,4 @@
-//! Commands of a group, looked up, and their keys fetched from memory before they are executed.
+//! Looks up a group of commands and prefetches their keys.
 
 use slotward_commands::{CommandId, Found, KeyShape};
 use slotward_keyspace::{DbIndex, Key, Keyspace};
@@ -10,16 +10,16 @@ use crate::execution::script;
 use crate::execution::worker::Scratch;
 use crate::node::Node;
 
-/// Commands of one connection whose memory is fetched together before they are executed.
+/// Number of pipelined commands that are prefetched together.
 pub(crate) const GROUP: usize = 16;
 
-/// A command that has been found in the input and looked up; its arguments lie in the buffers.
+/// A parsed and looked-up command. Its arguments remain in the input buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Prepared {
     found: Found,
     /// Its arguments' spans: from, to.
     spans: (u32, u32),
-    /// Indexes of its first byte, and of the first after it.
+    /// Its half-open byte range in the input.
     pub(super) place: (usize, usize),
     pub(super) key: Option<PreparedKey>,
     pub(super) slots: Slots,
@@ -27,7 +27,7 @@ pub(crate) struct Prepared {
     member: u16,
 }
 
-/// What was worked out of a key before its command's turn came.
+/// A key's precomputed slot and hash.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PreparedKey {
     index: u32,
@@ -45,7 +45,7 @@ pub(super) enum Slots {
 }
 
 impl Prepared {
-    /// A command whose arguments are these spans of the scratch, before it is looked up.
+    /// Creates a command from a range of the scratch's spans, before lookup.
     pub(crate) fn at(from: usize, to: usize, place: (usize, usize)) -> Prepared {
         Prepared {
             found: Found::Unknown,
@@ -57,7 +57,7 @@ impl Prepared {
         }
     }
 
-    /// Which command it is.
+    /// The lookup result.
     #[inline]
     pub(crate) fn found(&self) -> Found {
         self.found
@@ -73,8 +73,8 @@ impl Prepared {
         self.place.1
     }
 
-    /// Whether it looks for a member of a collection, in the one that the other command looks into.
-    /// (Different keys of one hash would only fetch in vain.)
+    /// Whether it looks up a member in the same collection as `other`. A hash collision only wastes
+    /// a prefetch.
     #[inline]
     fn looks_into_same_as(&self, other: &Prepared) -> bool {
         match (self.key, other.key) {
@@ -83,7 +83,7 @@ impl Prepared {
         }
     }
 
-    /// What it is, if it is a script.
+    /// The command's details, if it runs a script.
     pub(crate) fn as_script(&self, node: &Node) -> Option<(CommandId, CommandInfo, script::Calls)> {
         let Found::Command(id) = self.found else { return None };
         let info = *node.commands.info(id);
@@ -104,13 +104,12 @@ impl PreparedKey {
 
     #[inline]
     pub(super) fn key<'a>(&self, argv: Args<'a>) -> Key<'a> {
-        let bytes = argv.get(self.index as usize).expect("the index was an argument's");
+        let bytes = argv.get(self.index as usize).expect("key index is in range");
         Key { bytes, slot: self.slot, hash: self.hash }
     }
 }
 
-/// Looks up the commands of a group and fetches what they will touch, stage by stage: while one
-/// key's line is on its way from memory, the next one's is asked for.
+/// Looks up a group's commands and prefetches their data in stages, so that cache misses overlap.
 pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scratch) {
     let Scratch { group, spans, slots, keys, .. } = scratch;
     for prepared in group.iter_mut() {
@@ -132,7 +131,7 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
             _ => prepare_many(node, db, id, argv, prepared, slots, keys),
         }
     }
-    // One alone would wait for its memory here instead of there.
+    // Prefetching for a single command would only move the stall.
     if group.len() < 2 {
         return;
     }
@@ -148,7 +147,7 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     let mut rest = group.as_slice();
     while let [first, ..] = rest {
         let run = rest.iter().take_while(|prepared| prepared.looks_into_same_as(first)).count();
-        // A member alone gains nothing: its own execution would wait just as long.
+        // Prefetching a single member gains nothing.
         if run > 1 {
             prefetch_members(node, db, buffer, spans, &rest[..run]);
         }
@@ -156,7 +155,7 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     }
 }
 
-/// Fetches the members that commands will look for, all in the collection at one key.
+/// Prefetches the members that these commands look up in one collection.
 fn prefetch_members(
     node: &Node,
     db: DbIndex,
@@ -184,7 +183,7 @@ fn prepare_many(
     indexes: &mut Vec<usize>,
 ) {
     indexes.clear();
-    // Arguments that name no keys as they should: the handler will say what is wrong with them.
+    // Invalid key arguments: the handler reports the error.
     if node.commands.registry().keys_of(id, argv, indexes).is_err() {
         return;
     }

@@ -1,4 +1,4 @@
-//! What a command changed: told to subscribers, appended to the replication log.
+//! Propagates a command's changes to subscribers and the replication log.
 
 use slotward_commands::{EventClass, Flags, Removal};
 use slotward_keyspace::{DbIndex, Notes};
@@ -9,8 +9,8 @@ use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 
 impl ExecutionContext<'_> {
-    /// Publishes what happened to keys: those that had run out first, then what was noted on the way,
-    /// then what the handler said.
+    /// Publishes keyspace notifications: expirations first, then events recorded by the keyspace,
+    /// then the handler's.
     #[cold]
     pub(super) fn notify(
         &mut self,
@@ -27,8 +27,8 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Appends the effects of the command just executed: keys that had run out first, then what the
-    /// handler said, or the command as it came.
+    /// Appends the last command's effects: deletions of expired keys, then the rewritten or
+    /// original command.
     pub(crate) fn propagate(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Removal>) {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
@@ -51,7 +51,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Apart, so that the way of most writes stays short.
+    /// The slow path, kept separate so that the common one stays short.
     #[inline(never)]
     fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Removal>) {
         let changes = self.effects.changes();
@@ -59,7 +59,7 @@ impl ExecutionContext<'_> {
         let argv = own.as_ref().map_or(argv, OwnedArgs::as_args);
         let db = self.conn.db;
         if let Some(kept) = &mut self.conn.propagated {
-            // Inside a transaction: kept until its end, then appended in one piece.
+            // In a transaction, buffer the effects and append them atomically at the end.
             kept.extend(removed.into_iter().map(|removal| (removal.db, removal.command)));
             match self.effects.rewritten() {
                 Some(commands) => kept.extend(commands.iter().map(|c| (db, c.clone()))),

@@ -1,7 +1,7 @@
-//! `rename-command`: commands that clients have to call otherwise, or cannot call at all.
+//! `rename-command`: renamed and disabled commands.
 //!
-//! Rights, statistics and the log know a command by its own name: replicas and files need not have the
-//! same settings.
+//! ACLs, statistics and the log use the original names, so replicas and AOFs do not depend on these
+//! settings.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use slotward_commands::{CommandId, Found, Registry};
 use slotward_config::bytes_of;
 use slotward_resp::{Args, OwnedArgs};
 
-/// The names that settings gave or took.
+/// Names added (`Some`) or removed (`None`) by the configuration.
 pub(crate) struct Renamed(BTreeMap<Vec<u8>, Option<CommandId>>);
 
 impl Renamed {
-    /// What these directives say, each with the old name and the new one; `None` if there are none.
+    /// Parses directives of the form `old new`. Returns `None` if there are none.
     ///
     /// # Errors
     /// When a command is unknown or a name is taken.
@@ -47,7 +47,7 @@ impl Renamed {
         }
     }
 
-    /// The command that these words name.
+    /// Looks up a command, applying the renames.
     pub(crate) fn find(&self, registry: &Registry, argv: Args<'_>) -> Found {
         let id = argv.get(0).and_then(|name| self.top_level(registry, name));
         let Some(id) = id else { return Found::Unknown };
@@ -63,7 +63,7 @@ impl Renamed {
             .map_or(Found::UnknownSubcommand(id), |id| Found::Command(*id))
     }
 
-    /// The same command by its own name, if it was called by another.
+    /// Returns the command under its original name, if it was called by a new one.
     pub(crate) fn by_own_name(&self, registry: &Registry, argv: Args<'_>) -> Option<OwnedArgs> {
         let id = (*self.0.get(&argv[0].to_ascii_lowercase())?)?;
         let name = registry.command(id).name.as_bytes();

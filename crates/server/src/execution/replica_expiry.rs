@@ -1,5 +1,4 @@
-//! Keys that clients of a writable replica have given an end. Its master does not know them, so nobody else
-//! removes them.
+//! Expires keys whose TTL was set on a writable replica. The master does not know about them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,11 +14,10 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
 
-/// At a stretch, before the connections of the worker have a turn.
+/// Time slice before yielding to the worker's connections.
 const STRETCH: Duration = Duration::from_micros(500);
 
-/// Keys that were written here while the node followed a master, as far as they may end, by the time at which
-/// they have to be looked at.
+/// Keys written locally on a replica that may have a TTL, ordered by next check time.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaExpiry {
     keys: Mutex<BTreeSet<Expiring>>,
@@ -27,16 +25,16 @@ pub(crate) struct ReplicaExpiry {
 
 type Expiring = (UnixMillis, DbIndex, Vec<u8>);
 
-/// Of those whose end is not known yet.
+/// Check time of keys whose expiry time is not known yet.
 const AT_ONCE: UnixMillis = UnixMillis(i64::MIN);
 
 impl ReplicaExpiry {
-    /// How many there are.
+    /// The number of tracked keys.
     pub(crate) fn count(&self) -> usize {
         self.keys.lock().len()
     }
 
-    /// A client of this replica has changed something with this command.
+    /// Tracks the keys of a local write.
     #[cold]
     pub(crate) fn note(&self, node: &Node, db: DbIndex, argv: Args<'_>) {
         let Found::Command(id) = node.commands.find(argv) else { return };
@@ -47,7 +45,7 @@ impl ReplicaExpiry {
         }
     }
 
-    /// Those that have to be looked at by now.
+    /// Removes and returns the keys due for a check.
     fn take_due(&self, now: UnixMillis) -> BTreeSet<Expiring> {
         let mut keys = self.keys.lock();
         let later = keys.split_off(&(now, DbIndex(0), Vec::new()));
@@ -55,11 +53,11 @@ impl ReplicaExpiry {
     }
 }
 
-/// Removes those whose time has come, and forgets those that have no end.
+/// Deletes expired keys and stops tracking keys without a TTL.
 pub(crate) async fn tick(worker: &Rc<Worker>) {
     let node = &worker.node;
     if node.role.load().is_master() {
-        // A master removes all that is due.
+        // On a master, active expiry covers all keys.
         node.replica_expiry.keys.lock().clear();
         return;
     }
@@ -75,7 +73,7 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
     }
 }
 
-/// Removes the key if its time has come; else says when to look at it again, if it ends.
+/// Deletes the key if it has expired. Otherwise returns its next check time, if it has a TTL.
 fn look_at(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
     let node = &worker.node;
     let key = node.keyspace.key(key);
@@ -85,7 +83,7 @@ fn look_at(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
     let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
     let ends = view.expires_at(&key).flatten();
-    // Our replicas hear our master alone.
+    // Do not propagate: sub-replicas receive only the master's stream.
     node.take_expired(&mut view);
     ends
 }

@@ -1,4 +1,4 @@
-//! Whether a slot is served here, and where its clients go if it is not.
+//! Slot routing: serve locally, redirect or refuse.
 
 use slotward_commands::{CmdError, Flags};
 use slotward_topology::{ClusterDown, Route, SlotMap};
@@ -7,11 +7,12 @@ use slotward_types::Slot;
 use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
 
-/// What a client is told that writes while slots lack a master, where reads go on.
+/// The error for writes while the cluster is down but reads are allowed.
 const ONLY_READS: &str = "CLUSTERDOWN The cluster is down and only accepts read commands";
 
 impl ExecutionContext<'_> {
-    /// Whether a slot that is not simply served may be used all the same, and if not, the error.
+    /// Slow path for a slot outside the served set. Allows the command, or returns a redirect or
+    /// error.
     #[cold]
     pub(crate) fn route(&self, slot: Slot, flags: Flags) -> Result<(), CmdError> {
         let settings = &self.admission.live.settings;

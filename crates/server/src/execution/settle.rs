@@ -1,4 +1,4 @@
-//! The end of a command: its refusal or error, its place in the statistics, and whether its client wants the reply.
+//! Command completion: error replies, statistics and reply suppression.
 
 use slotward_commands::{CmdError, CommandId, Found};
 use slotward_resp::Args;
@@ -24,7 +24,7 @@ impl ExecutionContext<'_> {
         self.unknown(Found::UnknownSubcommand(id), argv)
     }
 
-    /// A command that is known is refused before it was executed.
+    /// Rejects a known command without executing it.
     #[cold]
     pub(crate) fn reject(&mut self, id: CommandId, text: &str) -> Flow {
         self.worker.stats.command(id.index()).rejected.add(1);
@@ -43,7 +43,7 @@ impl ExecutionContext<'_> {
         Flow::Next
     }
 
-    /// Ends a command: its error reply, its statistics.
+    /// Completes a command: writes any error reply and updates the statistics.
     #[inline]
     pub(crate) fn settle(
         &mut self,
@@ -56,7 +56,10 @@ impl ExecutionContext<'_> {
         if let Err(error) = outcome {
             self.reply.truncate(start);
             if error == CmdError::ReplyTooLong && self.admission.live.output.hard_bytes > 0 {
-                self.conn.client.give_up(&self.node.stats, "it asks for more than it may be sent");
+                self.conn.client.give_up(
+                    &self.node.stats,
+                    "the requested reply exceeds the output buffer limit",
+                );
             }
             let text = error.to_string();
             self.worker.stats.on_error(&text);
@@ -66,7 +69,7 @@ impl ExecutionContext<'_> {
         self.suppress_reply(start);
     }
 
-    /// Counts a command that was executed; who was slow or large is looked at more closely.
+    /// Counts an executed command, and inspects it if it was slow or large.
     #[inline]
     pub(crate) fn count(&mut self, id: CommandId, start: usize, has_failed: bool, argv: Args<'_>) {
         let stats = &self.worker.stats;
@@ -91,7 +94,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Puts behind the replies what is published for the connection, if something is.
+    /// Appends pending push messages after the replies.
     #[cold]
     pub(crate) fn deliver_messages(&mut self) {
         pubsub::hand_on(self.worker);
@@ -100,7 +103,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// A command of a connection that listens is over.
+    /// Called after each command of a subscribed or tracking connection.
     #[cold]
     pub(crate) fn after_listener(&mut self) {
         if let Some(tracked) = &mut self.conn.tracked {
@@ -110,7 +113,7 @@ impl ExecutionContext<'_> {
         self.deliver_messages();
     }
 
-    /// Takes back a reply that the client does not want (`CLIENT REPLY OFF|SKIP`).
+    /// Discards the reply under `CLIENT REPLY OFF|SKIP`.
     #[inline]
     pub(crate) fn suppress_reply(&mut self, start: usize) {
         if self.conn.replies != Replies::On {
@@ -124,7 +127,7 @@ impl ExecutionContext<'_> {
         match self.conn.replies {
             Replies::On => {}
             Replies::Off => self.reply.truncate(start),
-            // `CLIENT REPLY SKIP` itself is not answered, nor is the command after it.
+            // Neither `CLIENT REPLY SKIP` nor the next command gets a reply.
             Replies::SkipNext => {
                 self.reply.truncate(start);
                 self.conn.replies = Replies::Skip;

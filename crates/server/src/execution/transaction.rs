@@ -1,7 +1,7 @@
-//! `MULTI`, `EXEC`, `WATCH`: queued commands that run as one.
+//! `MULTI`, `EXEC`, `WATCH`: queued commands that run atomically.
 //!
-//! **Invariant:** while a transaction runs, it holds the slots of all its commands and of all
-//! watched keys; what it propagates is one contiguous piece of the log.
+//! **Invariant:** a running transaction holds the slots of all its commands and watched keys, and
+//! its effects are contiguous in the log.
 
 use slotward_commands::{CmdError, CommandId, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, Locked, Watch};
@@ -24,7 +24,7 @@ use crate::platform::barrier::Inside;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
 
-/// What has been queued since `MULTI`.
+/// The commands queued since `MULTI`.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     queue: Vec<(CommandId, OwnedArgs)>,
@@ -42,19 +42,19 @@ impl Transaction {
         }
     }
 
-    /// A command could not be queued: `EXEC` will refuse.
+    /// Marks the transaction as failed after a queueing error, so that `EXEC` aborts.
     pub(crate) fn spoil(&mut self) {
         self.spoiled = true;
         self.queue = Vec::new();
         self.bytes = 0;
     }
 
-    /// What the arguments of its commands take.
+    /// Total size of the queued arguments.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many commands are queued.
+    /// The number of queued commands.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
@@ -62,25 +62,25 @@ impl Transaction {
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
-/// What a transaction needs before it can run.
+/// The locks and admission flags of a transaction.
 struct Needs {
-    /// The slots of its keys, ascending: what the cluster must have given to this node.
+    /// The slots of its keys, ascending. This node must serve them.
     routed: Vec<Slot>,
-    /// These and the slots of the watched keys, ascending: what is held.
+    /// The slots to lock, ascending: `routed` plus those of watched keys.
     slots: Vec<Slot>,
-    /// Whether one of its commands is about more than its keys.
+    /// Whether a command affects the whole keyspace.
     whole: bool,
     /// Whether one of its commands may have to wait: a script, or one that finds keys as it runs.
     scripts: bool,
-    /// Whether all that it asks about is the cluster (`redis-cli --cluster fix`).
+    /// Whether it has only cluster commands (`redis-cli --cluster fix`).
     only_cluster: bool,
-    /// Properties of all its commands together, as far as they decide whether it may run.
+    /// The union of its commands' flags, for admission.
     flags: Flags,
-    /// Properties that each of its commands has.
+    /// Flags that all its commands share.
     common: Flags,
 }
 
-/// Runs the queued commands and counts the one that asked for it.
+/// Runs the queued commands and counts the `EXEC`.
 pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), End> {
     let id = CommandId(batch.conn.last_command);
     let (begun, start) = (Ticks::now(), batch.scratch.reply.len());
@@ -127,8 +127,8 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), End> {
     }
 }
 
-/// Waits for what the transaction needs and runs it. False if a pause has begun meanwhile, or it needs more now:
-/// nothing was executed.
+/// Locks and runs the transaction. Returns `false`, with nothing executed, if a pause has started
+/// or it now needs more locks.
 async fn attempt(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
@@ -171,7 +171,7 @@ async fn attempt(
         }
     };
     batch.renew()?;
-    // It begins in the barrier, so not from here on.
+    // A pause starts in a barrier action, so none can start after this check.
     if node.pause.stops(writes) || follows_far_rules(&node, needs.flags) {
         return Ok(false);
     }
@@ -179,8 +179,8 @@ async fn attempt(
     Ok(true)
 }
 
-/// Runs a transaction that holds no data: each of its commands may wait for what the sentinels decide, as it
-/// would alone.
+/// Runs a transaction of cluster commands without locks. Each may wait for the sentinels, as it
+/// would outside a transaction.
 async fn ask_cluster(batch: &mut Batch<'_>, transaction: &Transaction) -> Result<bool, End> {
     let node = batch.worker.node.clone();
     batch.renew()?;
@@ -207,8 +207,8 @@ async fn ask_cluster(batch: &mut Batch<'_>, transaction: &Transaction) -> Result
     Ok(true)
 }
 
-/// The same for one that runs scripts. They may have to wait, so it is not run in the barrier: who has
-/// passed the gate alone and holds all slots is as much alone.
+/// Like `attempt`, for a transaction with scripts. These may suspend, so it cannot be a barrier
+/// action. The exclusive multi-slot lock plus all slots gives the same isolation.
 async fn attempt_with_scripts(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
@@ -252,7 +252,7 @@ async fn attempt_with_scripts(
     Ok(true)
 }
 
-/// Runs a queued command, which may find that it needs more slots. The gate of several was passed alone.
+/// Runs a queued command that may discover more slots. The multi-slot lock is held exclusively.
 async fn run_queued<'w>(
     batch: &mut Batch<'w>,
     id: CommandId,
@@ -282,13 +282,13 @@ fn refuse(batch: &mut Batch<'_>, text: &str) {
     batch.scratch.reply.error(text);
 }
 
-/// What `EXEC` answers when the transaction may not run.
+/// The `EXECABORT` reply for a refused transaction.
 pub(crate) fn because_of(refusal: &str) -> String {
     format!("EXECABORT Transaction discarded because of: {refusal}")
 }
 
-/// Whether a command with these flags may need slots that compaction rules lead to. Definite while the slots of its
-/// keys are held.
+/// Whether a command with these flags may need the destination slots of compaction rules. Stable
+/// while its keys' slots are locked.
 pub(crate) fn follows_far_rules(node: &Node, flags: Flags) -> bool {
     flags.has(Flags::FOLLOWS_RULES) && node.keyspace.has_far_rules() && !node.is_cluster()
 }
@@ -309,7 +309,7 @@ fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> Needs
     for (id, args) in &transaction.queue {
         let argv = args.as_args();
         indexes.clear();
-        // Arguments that name no keys as they should make the command fail when its turn comes.
+        // A command with invalid key arguments fails when it runs.
         if registry.keys_of(*id, argv, &mut indexes).is_ok() {
             let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
             needs.routed.extend(slots);
@@ -366,8 +366,8 @@ fn begin(
     locked: &mut Locked<'static>,
 ) -> bool {
     if batch.admission.is_outdated(&batch.worker.node) {
-        // The role changed while the slots were waited for, or a pause has ended. What was executed
-        // before, in the old role, may not be answered in the new one.
+        // The role changed or a pause ended while waiting for the slots. Replies from the old role
+        // must not be sent in the new one.
         let word = batch.admission.word;
         if word.is_managed() && batch.worker.node.role.load() != word {
             batch.conn.client.kill();
@@ -403,7 +403,7 @@ fn begin(
     true
 }
 
-/// Appends what the transaction changed, and serves those who waited for it.
+/// Appends the transaction's effects and serves blocked clients.
 fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     let context = batch.context();
     let propagated = context.conn.propagated.take().expect("it was set before the first command");
@@ -425,7 +425,7 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     }
 }
 
-/// A watched key whose time came meanwhile has changed: looking at it makes its watch notice.
+/// Looks up the watched keys, so that any that expired invalidate their watch.
 fn notice_expired(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<'static>) {
     if watched.is_empty() {
         return;
@@ -444,7 +444,7 @@ fn notice_expired(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<
 }
 
 impl ExecutionContext<'_> {
-    /// Queues a command of a transaction, after the tests that it would have to pass now.
+    /// Checks a command and queues it in the transaction.
     pub(crate) fn enqueue(
         &mut self,
         id: CommandId,
@@ -473,7 +473,7 @@ impl ExecutionContext<'_> {
         {
             return self.reject(id, refusal);
         }
-        let transaction = self.conn.transaction.as_mut().expect("MULTI was said");
+        let transaction = self.conn.transaction.as_mut().expect("inside MULTI");
         transaction.queue(id, OwnedArgs::from(argv));
         let start = self.reply.len();
         self.reply.simple("QUEUED");
@@ -519,7 +519,7 @@ impl ExecutionContext<'_> {
             Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
                 parked::at_once(run(&mut call))
             }
-            Handler::Script(_) => unreachable!("the table of commands makes scripts of them"),
+            Handler::Script(_) => unreachable!("script handlers are mapped to Exec::Script"),
         };
         if self.node.commands.info(id).flags.is_of_data() {
             self.conn.tell_of_all(self.admission.word);
@@ -528,7 +528,8 @@ impl ExecutionContext<'_> {
         outcome
     }
 
-    /// Like [`ExecutionContext::settle`]; the reply is part of `EXEC`'s and stays.
+    /// Like [`ExecutionContext::settle`], but never suppresses the reply, which is part of
+    /// `EXEC`'s.
     fn settle_quietly(
         &mut self,
         id: CommandId,

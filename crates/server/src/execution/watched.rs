@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use slotward_keyspace::{DbIndex, Watch};
 
-/// What a name in our tables takes beside its bytes.
+/// Estimated table overhead per key or channel name.
 pub(crate) const NAME_BYTES: u64 = 128;
 
 /// Watched keys, each once.
@@ -23,12 +23,12 @@ impl WatchedKeys {
         self.watches.len()
     }
 
-    /// What it takes to remember them.
+    /// Estimated memory usage.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Adds a key that nobody watches yet for this connection: of two watches the first counts.
+    /// Watches a key. If it is already watched, the first watch stays in effect.
     pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], begin: impl FnOnce() -> Watch) {
         self.watches.entry((db, key.into())).or_insert_with(|| {
             self.bytes += key.len() as u64 + NAME_BYTES;

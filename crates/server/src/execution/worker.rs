@@ -1,4 +1,4 @@
-//! What the tasks of one worker share: its number, its randomness, its buffers, the way to a slot.
+//! Per-worker state: index, RNG, buffer pools and slot locking.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -28,13 +28,13 @@ use crate::services::gates;
 use crate::services::pubsub::{Local, Post};
 use crate::services::stats::WorkerStats;
 
-/// Bytes read at once from a socket. Lent, so that its size costs nothing per connection.
+/// Size of the socket read buffer. Pooled, so it costs nothing per connection.
 const READ_BYTES: usize = 64 << 10;
-/// A reply buffer that has grown beyond this is given back to the allocator.
+/// A reply buffer with a larger capacity is freed instead of reused.
 const REPLY_BYTES_KEPT: usize = 256 << 10;
-/// Sets of buffers a worker keeps; more are in use only while connections wait in mid-batch.
+/// Buffer sets pooled per worker. More are in use only while connections wait in mid-batch.
 const SCRATCH_KEPT: usize = 4;
-/// Buffers for replies a worker keeps: about as many connections are ready at once, if they are busy.
+/// Reply buffers pooled per worker: about the number of connections ready per round under load.
 const REPLIES_KEPT: usize = 64;
 
 /// Work that is sent to a worker from outside.
@@ -48,42 +48,42 @@ pub(crate) enum Job {
 /// Makes a task, on the worker that is to run it.
 pub(crate) type Task = Box<dyn FnOnce(Rc<Worker>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// Where work is sent to a worker.
+/// The sending half of a worker's job queue.
 pub(crate) type Inbox = mpsc::UnboundedSender<Job>;
 
-/// What the tasks of one worker share.
+/// State shared by the tasks of one worker.
 pub(crate) struct Worker {
     /// The node.
     pub(crate) node: Arc<Node>,
     /// Its part in the worker barrier. Entered for the length of a batch, never across an await.
     pub(crate) participant: Participant,
-    /// What it counts.
+    /// The worker's statistics.
     pub(crate) stats: Arc<WorkerStats>,
-    /// Its randomness.
+    /// The worker's random number generator.
     pub(crate) random: RefCell<Random>,
-    /// Its number.
+    /// The worker's index.
     pub(crate) index: u16,
-    /// What is published for its connections.
+    /// The queue of push messages for its connections.
     pub(crate) post: Arc<Post>,
-    /// Which of its connections have subscribed to what.
+    /// Its connections' subscriptions.
     pub(crate) local: RefCell<Local>,
-    /// When it last saw that nothing was due in any slot.
+    /// The last time it found no expired key in any slot.
     pub(crate) nothing_due: Cell<UnixMillis>,
-    /// Keys that it may evict next.
+    /// The pool of eviction candidates.
     pub(crate) evictable: RefCell<eviction::Pool>,
-    /// How many connections have replies that wait for the end of the round.
+    /// Number of connections whose replies are deferred to the end of the round.
     pub(crate) unwritten: Cell<usize>,
-    /// How many have replies that tell of data.
+    /// Number of connections with unwritten replies that expose data.
     pub(crate) owed: OwedCount,
-    /// Interpreters of scripts.
+    /// The pool of Lua interpreters.
     pub(crate) machines: Machines,
     /// Connections whose replies are held back.
     pub(crate) held: gates::Held,
-    /// What a group of commands has changed that is not in the log yet.
+    /// Writes of the current group that are not in the log yet.
     pub(crate) staged: Staged,
-    /// How many connections rest in the middle of a batch.
+    /// Number of connections yielding in mid-batch.
     resting: Cell<usize>,
-    /// How many stretches of long work have begun after a rest.
+    /// Number of time slices started after a yield.
     stretches: Cell<u64>,
     /// Buffers for replies that wait to be written.
     replies: RefCell<Vec<Vec<u8>>>,
@@ -92,15 +92,15 @@ pub(crate) struct Worker {
     pool: RefCell<Vec<Box<Scratch>>>,
 }
 
-/// The buffers that a connection needs only while it works.
+/// The buffers that a connection needs only during a batch.
 pub(crate) struct Scratch {
-    /// What was read.
+    /// The read buffer.
     pub(crate) read: Vec<u8>,
-    /// Where the arguments of the present group's commands lie.
+    /// Argument spans of the current group.
     pub(crate) spans: Vec<Span>,
-    /// The commands of the present group.
+    /// The commands of the current group.
     pub(crate) group: Vec<Prepared>,
-    /// Slots of those of them that have several keys.
+    /// The slots of its multi-key commands.
     pub(crate) slots: Vec<Slot>,
     /// Argument indexes of keys.
     pub(crate) keys: Vec<usize>,
@@ -110,13 +110,13 @@ pub(crate) struct Scratch {
     pub(crate) effects: Effects,
 }
 
-/// Buffers on loan; they go back to the worker when this is dropped.
+/// Pooled buffers, returned to the worker on drop.
 pub(crate) struct Lent {
     scratch: Option<Box<Scratch>>,
     worker: Rc<Worker>,
 }
 
-/// A connection rests in the middle of a batch, and keeps its buffers meanwhile.
+/// A permit to yield in mid-batch while holding buffers.
 pub(crate) struct Pause<'w>(&'w Cell<usize>);
 
 impl Drop for Pause<'_> {
@@ -126,8 +126,8 @@ impl Drop for Pause<'_> {
 }
 
 impl Worker {
-    /// To be held by a connection that rests in the middle of a batch. `None` if so many do that their buffers would
-    /// take up too much.
+    /// Takes a permit to yield in mid-batch. Returns `None` if too many connections already hold
+    /// buffers that way.
     pub(crate) fn pause(&self) -> Option<Pause<'_>> {
         let resting = self.resting.get();
         (resting < SCRATCH_KEPT).then(|| {
@@ -136,14 +136,14 @@ impl Worker {
         })
     }
 
-    /// Rests between two stretches of long work. Clients who asked meanwhile are served and answered before the next
-    /// stretch, whoever's it is: so they wait for one, not for one of each.
+    /// Yields between time slices of long work. Pending clients get their replies before any task
+    /// starts its next slice, so they wait for one slice instead of one per task.
     pub(crate) async fn give_way(&self) {
-        // At most twice, or somebody might never go on.
+        // Retry at most once, to avoid starvation.
         for _ in 0..2 {
             let stretches = self.stretches.get();
             tokio::task::yield_now().await;
-            // One round to execute what has come, one to hand the replies to a ring.
+            // One round executes new commands; the next submits their replies to the ring.
             RoundEnd::default().await;
             RoundEnd::default().await;
             if self.stretches.get() == stretches {
@@ -153,9 +153,9 @@ impl Worker {
         self.stretches.update(|count| count + 1);
     }
 
-    /// The worker of this number. What it does is its thread's.
+    /// Creates the worker with this index, on its own thread.
     pub(crate) fn new(node: &Arc<Node>, index: usize) -> Rc<Worker> {
-        let number = u16::try_from(index).expect("there are few workers");
+        let number = u16::try_from(index).expect("worker index fits in u16");
         Rc::new(Worker {
             participant: node.barrier.participant(),
             stats: node.stats.worker(index),
@@ -194,7 +194,7 @@ impl Worker {
         Lent { scratch: Some(scratch), worker: self.clone() }
     }
 
-    /// Takes back what [`Lent::take_replies`] gave.
+    /// Returns a buffer from [`PooledScratch::take_replies`] to the pool.
     pub(crate) fn keep_replies(&self, mut replies: Vec<u8>) {
         let mut kept = self.replies.borrow_mut();
         if kept.len() < REPLIES_KEPT {
@@ -203,8 +203,8 @@ impl Worker {
         }
     }
 
-    /// Waits for a slot. It comes together with being inside: whoever held it outside would block
-    /// an action of the barrier that needs the slot.
+    /// Locks a slot and enters the barrier together. Holding the slot outside would block a barrier
+    /// action that needs it.
     pub(crate) async fn lock(&self, slot: Slot) -> (Inside<'_>, SlotGuard<'static>) {
         let keyspace = self.node.keyspace;
         {
@@ -233,7 +233,7 @@ impl Worker {
 }
 
 impl Lent {
-    /// The replies, which then no longer need the other buffers.
+    /// Takes the reply buffer, so that the other buffers can be returned.
     pub(crate) fn take_replies(&mut self) -> Vec<u8> {
         let empty = self.worker.replies.borrow_mut().pop().unwrap_or_default();
         std::mem::replace(self.reply.buffer_mut(), empty)
@@ -257,7 +257,7 @@ impl Drop for Lent {
     fn drop(&mut self) {
         let mut scratch = self.scratch.take().expect("the buffers are here until the drop");
         let mut pool = self.worker.pool.borrow_mut();
-        // A buffer that has become something else's is not lent again.
+        // Do not pool a set whose read buffer was taken.
         if pool.len() >= SCRATCH_KEPT || scratch.read.capacity() < READ_BYTES {
             return;
         }

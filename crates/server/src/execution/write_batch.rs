@@ -1,9 +1,8 @@
-//! Short writes that a client sends close after each other enter the log together.
+//! Batches the log appends of small pipelined writes.
 //!
-//! To append takes longer than to copy a short command, so a worker remembers which commands of a group
-//! have changed something. **Invariant:** it keeps their slots until that is in the log, and stays inside the
-//! barrier; nobody sees a change that the log lacks, and the log has a client's changes in the order in which
-//! it made them.
+//! An append costs more than copying a short command, so a worker stages the writes of a group.
+//! **Invariant:** it holds their slots and stays inside the barrier until they are appended. No
+//! client sees a change that the log lacks, and each client's writes are logged in order.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -16,10 +15,10 @@ use smallvec::SmallVec;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::prepare::GROUP;
 
-/// Longer commands are appended at once: the log stays free for others in between.
+/// Larger commands are appended immediately, to keep the log's lock hold times short.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
 
-/// What a worker has gathered of a group.
+/// A worker's staged writes for the current group.
 #[derive(Debug, Default)]
 pub(crate) struct Staged(RefCell<Writes>);
 
@@ -27,25 +26,25 @@ pub(crate) struct Staged(RefCell<Writes>);
 struct Writes {
     /// More commands of the group may follow.
     is_open: bool,
-    /// Where the present command was decoded: from, to. Nowhere once it is done: what a script or somebody who waited
-    /// runs next comes from elsewhere.
+    /// The current command's input range. Empty once it is done, because commands of scripts and
+    /// blocked clients come from other buffers.
     place: (usize, usize),
-    /// The present command's slot has changes here.
+    /// The current command's slot has staged writes.
     is_in_slot: bool,
-    /// The commands: the slot that each of them changes, and its place in the input.
+    /// The slot and input range of each staged command.
     commands: SmallVec<[(Slot, Range<usize>); GROUP]>,
-    /// The slots, but for the present command's.
+    /// The locked slots, except the current command's.
     held: SmallVec<[(Slot, Locked<'static>); GROUP]>,
 }
 
 impl Staged {
-    /// Begins to gather, if there are commands enough to make that worthwhile.
+    /// Enables staging if the group has more than one command.
     pub(crate) fn open(&self, commands: usize) {
         self.0.borrow_mut().is_open = commands > 1;
     }
 
-    /// Begins with a command that was decoded at `place`. Gives its slot, if that is held for its changes; to be given
-    /// back with [`Staged::keep`].
+    /// Starts the command at `input_range`. Returns its slot's lock if staged writes hold it; give
+    /// it back with [`Staged::keep`].
     #[inline]
     pub(crate) fn take(&self, slot: Slot, place: (usize, usize)) -> Option<Locked<'static>> {
         let writes = &mut *self.0.borrow_mut();
@@ -55,13 +54,13 @@ impl Staged {
         Some(writes.held.swap_remove(index).1)
     }
 
-    /// Whether the log lacks changes of the slot that the present command holds.
+    /// Whether the current command's slot has staged writes.
     #[inline]
     pub(crate) fn is_in_slot(&self) -> bool {
         self.0.borrow().is_in_slot
     }
 
-    /// Takes over the slot of the command just executed, if the log lacks changes there.
+    /// Keeps the last command's slot locked if it has staged writes.
     #[inline]
     pub(crate) fn keep(&self, slot: Slot, locked: Locked<'static>) {
         let writes = &mut *self.0.borrow_mut();
@@ -71,8 +70,7 @@ impl Staged {
         }
     }
 
-    /// Gathers a command that has changed this slot, as it came. False if it is long or was written in another way than
-    /// the log's.
+    /// Stages a write verbatim. Returns `false` if it is large or not in the log's encoding.
     #[inline]
     fn add(&self, slot: Slot, argv: Args<'_>) -> bool {
         let writes = &mut *self.0.borrow_mut();
@@ -90,11 +88,11 @@ impl Staged {
 }
 
 impl ExecutionContext<'_> {
-    /// Leaves the change of the command just executed for later. False if it has to be appended at once.
+    /// Stages the last command's write. Returns `false` if it must be appended immediately.
     #[inline]
     pub(crate) fn stage(&self, slot: Option<Slot>, argv: Args<'_>) -> bool {
         let staged = &self.worker.staged;
-        // Where others wait, the slot is given up at once.
+        // Release a contended slot immediately.
         slot.is_some_and(|slot| {
             staged.0.borrow().is_open
                 && !self.node.keyspace.is_crowded(slot)
@@ -102,8 +100,8 @@ impl ExecutionContext<'_> {
         })
     }
 
-    /// Appends what was gathered and lets go of the slots. To be called before anything else is appended, before a
-    /// command that may take long, and at the end.
+    /// Appends the staged writes and unlocks their slots. Call before any other append, before a
+    /// potentially slow command, and at the end of the group.
     #[inline]
     pub(crate) fn append_staged(&mut self) {
         if !self.worker.staged.0.borrow().commands.is_empty() {
@@ -111,7 +109,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// The same, and what follows is appended at once.
+    /// Appends the staged writes and disables staging.
     pub(crate) fn end_staging(&mut self) {
         self.append_staged();
         self.worker.staged.0.borrow_mut().is_open = false;

@@ -1,8 +1,8 @@
 //! Writing replies to a client.
 //!
-//! Small replies wait until the other connections that are ready in this round of the worker have
-//! been executed too. A write wakes the client if it sleeps, which costs more than a few commands;
-//! writes that follow each other closely find it awake. Through `io_uring` they are one system call.
+//! Small replies are deferred until the worker has executed all connections ready in this round.
+//! Waking a sleeping client costs more than a few commands, and back-to-back writes find it awake.
+//! With `io_uring` they take one system call.
 //!
 //! **Invariant:** replies leave in the order of the commands, and only while the role under which
 //! the commands were executed still holds.
@@ -21,27 +21,27 @@ use crate::platform::stream::Stream;
 
 /// Replies beyond this are written before the next group is executed.
 pub(crate) const REPLY_BYTES_HELD: usize = 128 << 10;
-/// Larger replies are written at once: waking a client is little beside copying them.
+/// Larger replies are written immediately: a wakeup is cheap compared with copying them.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
 /// When replies are handed to the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// No other connection has a turn before, unless the replies wait for the disk or for replicas.
+    /// Before any other connection runs, unless the replies wait for the disk or for replicas.
     Immediately,
     /// Together with those of the other connections that are ready.
     RoundEnd,
 }
 
-/// Writes the replies of a batch that has been executed; the buffers are given back before.
+/// Writes a finished batch's replies, and returns its buffers to the pool before waiting.
 pub(crate) async fn finish_batch(
     worker: &Rc<Worker>,
     stream: &Stream,
     conn: &mut Conn,
     mut lent: Lent,
 ) -> Result<(), End> {
-    // Messages that came meanwhile follow the replies; an answer that is still awaited comes before
-    // those that come after it.
+    // Pending push messages follow the replies. While blocked, leave them queued so that they stay
+    // ordered with the reply.
     if conn.mailbox.has_mail() && conn.blocked.is_none() {
         conn.mailbox.move_to(lent.reply.buffer_mut());
     }
@@ -53,7 +53,8 @@ pub(crate) async fn finish_batch(
     let replies = lent.take_replies();
     drop(lent);
     worker.unwritten.update(|count| count + 1);
-    // A ring waits for the end of the round by itself. Readers of the log should be woken only then, too.
+    // The ring defers to the end of the round by itself, but waking log readers should be deferred
+    // too.
     if !matches!(stream, Stream::Ring(_)) || worker.node.replication.wants_writes() {
         RoundEnd::default().await;
     }
@@ -64,8 +65,8 @@ pub(crate) async fn finish_batch(
     output_buffer::be_patient(worker, stream, conn).await
 }
 
-/// Writes replies, if the role in which they were made still allows it. What the socket does not take is
-/// kept.
+/// Writes replies if the role they were produced in still holds. Buffers whatever the socket does
+/// not accept.
 #[inline]
 pub(crate) async fn write(
     worker: &Rc<Worker>,
@@ -78,7 +79,7 @@ pub(crate) async fn write(
     node.replication.wake();
     let awaited = conn.awaited_offset(node);
     if node.aof.holds(node.replication.offset()) && !replies.is_empty() {
-        // On the heap, so that connections that need not wait stay small.
+        // Boxed to keep the connection's future small.
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Kept until the replies are with the kernel.
@@ -128,7 +129,7 @@ pub(crate) async fn write(
     }
 }
 
-/// Writes what is published for the connection, at a moment at which it has no replies to write.
+/// Writes pending push messages, while the connection has no replies to write.
 pub(crate) async fn deliver_mail(
     worker: &Rc<Worker>,
     stream: &Stream,
@@ -159,7 +160,7 @@ pub(crate) async fn deliver_mail(
     if conn.client.is_killed() { Err(End::Closed) } else { Ok(()) }
 }
 
-/// Ends when every task of the worker that is ready now has had its turn.
+/// A future that completes after every currently ready task of the worker has run.
 #[derive(Default)]
 pub(crate) struct RoundEnd {
     queued: bool,
@@ -173,7 +174,7 @@ impl Future for RoundEnd {
             return Poll::Ready(());
         }
         self.queued = true;
-        // Ready tasks run in the order in which they became ready, so this goes behind them all.
+        // The run queue is FIFO, so this task goes to the back.
         context.waker().wake_by_ref();
         Poll::Pending
     }

@@ -1,28 +1,28 @@
-//! Whether the node is well, for those who restart it, send it clients, or wait for it.
+//! Liveness, readiness and role checks, for supervisors and load balancers.
 //!
-//! Ready does not mean that the cluster is whole, nor that a replica is up to date: one lost shard would take all others
-//! out of service.
+//! Readiness requires neither full slot coverage nor a caught-up replica. Otherwise one lost shard
+//! would take all others out of service.
 
 use slotward_http::Status;
 use slotward_types::Millis;
 
 use crate::node::Node;
 
-/// An answer.
+/// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) status: Status,
-    /// A line for people.
+    /// A human-readable reason.
     pub(super) why: String,
 }
 
 impl Verdict {
-    /// All is well.
+    /// A passing result.
     pub(super) fn well(why: impl Into<String>) -> Verdict {
         Verdict { status: Status::OK, why: why.into() }
     }
 
-    /// A node with a stuck worker passes no check.
+    /// Fails the check if a worker is stuck.
     pub(super) fn unless_stuck(self, node: &Node) -> Verdict {
         if node.stalls.is_stuck() { Verdict::not("a worker is stuck") } else { self }
     }
@@ -32,24 +32,24 @@ impl Verdict {
     }
 }
 
-/// What there is to know.
+/// The node state that health checks depend on.
 #[derive(Debug, Clone)]
 pub(super) struct Condition {
-    /// It loads its data: so many percent are there.
+    /// Loading progress in percent, while loading.
     loading: Option<f64>,
-    /// It has sentinels, which have not given it a place in a shard.
+    /// Whether the node is managed by sentinels but in no shard.
     homeless: bool,
-    /// It is master, or a replica.
+    /// Whether the node is a master.
     master: bool,
-    /// As master it may serve.
+    /// Whether it holds a valid lease.
     leased: bool,
-    /// It hears its master.
+    /// Whether its replication link is up.
     linked: bool,
-    /// How old its data may be, once it has had its master's.
+    /// An upper bound on its data's staleness; `None` before the first sync.
     age: Option<Millis>,
 }
 
-/// The condition of this node now.
+/// Samples the node's current state.
 pub(super) fn of(node: &Node) -> Condition {
     let (word, map) = (node.role.load(), node.slot_map.load());
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
@@ -72,7 +72,7 @@ impl Condition {
         match self {
             Condition { homeless: true, .. } => Verdict::not("in no shard yet"),
             Condition { master: false, age: None, .. } => {
-                Verdict::not("the first synchronisation with the master has not ended")
+                Verdict::not("the initial sync with the master has not finished")
             }
             _ => Verdict::well("ready"),
         }
@@ -82,21 +82,21 @@ impl Condition {
     pub(super) fn master(&self) -> Verdict {
         match self {
             Condition { master: false, .. } => Verdict::not("not a master"),
-            Condition { loading: Some(_), .. } => Verdict::not("a master that loads its data"),
+            Condition { loading: Some(_), .. } => Verdict::not("a master that is loading data"),
             Condition { leased: false, .. } => Verdict::not("a master without a lease"),
             _ => Verdict::well("master"),
         }
     }
 
-    /// Whether reads may be sent here that need no master; `lag`: how old the data may be.
+    /// Whether replica reads may be sent here. `lag` is the maximum staleness.
     pub(super) fn replica(&self, lag: Option<&str>) -> Verdict {
         let Some(limit_ms) = lag.map_or(Some(u64::MAX), milliseconds) else {
-            let why = "lag is a time: 500ms, 2s, 1m";
+            let why = "lag must be a duration: 500ms, 2s, 1m";
             return Verdict { status: Status::BAD_REQUEST, why: why.to_owned() };
         };
         match self {
             Condition { master: true, .. } => Verdict::not("not a replica"),
-            Condition { loading: Some(_), .. } => Verdict::not("a replica that loads its data"),
+            Condition { loading: Some(_), .. } => Verdict::not("a replica that is loading data"),
             Condition { linked: false, .. } => {
                 Verdict::not("a replica without a link to its master")
             }

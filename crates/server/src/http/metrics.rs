@@ -1,8 +1,8 @@
-//! `/metrics`: the node's `INFO` under the names of metrics.
+//! `/metrics`: the node's `INFO` fields as Prometheus metrics.
 //!
-//! The worker without connections counts: a thread that gives way to others would hold them up if it lost the processor
-//! while it has a lock that they need. However many ask, a twentieth of the time is spent on it: until then they get what
-//! was counted last.
+//! The applier worker collects them, because the low-priority HTTP thread could be preempted while
+//! holding a lock that workers need (priority inversion). The result is cached, so scrapes take at
+//! most 5 % of the time regardless of their rate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,12 +14,12 @@ use crate::commands::info;
 use crate::node::Node;
 use crate::platform::clock;
 
-/// By how much longer a text is good than it took to make.
+/// The cache's lifetime, as a multiple of the time taken to render it.
 const REST: u32 = 20;
-/// How long the worker may be busy with something else.
+/// Timeout for the applier to collect the metrics.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The last text.
+/// The cached response.
 #[derive(Default)]
 pub(super) struct Metrics(Mutex<Option<Text>>);
 
@@ -29,9 +29,9 @@ struct Text {
 }
 
 impl Metrics {
-    /// The text of this moment, or nearly.
+    /// Returns the metrics, from the cache if it is fresh.
     pub(super) async fn answer(&self, node: &Arc<Node>) -> Response {
-        // Whoever comes while it is made waits for it, and makes none.
+        // Concurrent requests wait for one refresh.
         let mut last = self.0.lock().await;
         if let Some(text) = last.as_ref().filter(|text| Instant::now() < text.good_until) {
             return Response::ok(slotward_metrics::CONTENT_TYPE, text.text.clone());
@@ -41,11 +41,14 @@ impl Metrics {
         node.spawn_on_applier(move |_| async move {
             let begun = Instant::now();
             let sections = ["everything", slotward_metrics::SECTION].map(str::to_owned);
-            // Whoever asked may have gone.
+            // The request may have been cancelled.
             let _ = told.send((info::render(&of, &sections), begun.elapsed()));
         });
         let Ok(Ok((info, counting))) = tokio::time::timeout(PATIENCE, counted).await else {
-            return Response::text(Status::SERVICE_UNAVAILABLE, "the node is busy, or ends");
+            return Response::text(
+                Status::SERVICE_UNAVAILABLE,
+                "the node is busy or shutting down",
+            );
         };
         let begun = Instant::now();
         let text = slotward_metrics::node(&info, clock::unix_now().0 as f64 / 1000.0).render();

@@ -1,9 +1,9 @@
-//! The node's HTTP port: metrics, whether all is well, and the console.
+//! The node's HTTP port: metrics, health checks and the console.
 //!
-//! A thread of its own serves it, and gives way to the workers. Nothing here waits for a lock while it holds one that
-//! they need: what `INFO` counts is counted by the worker without connections (`metrics`).
+//! A dedicated low-priority thread serves it. It never waits for a lock while holding one that
+//! workers need: the applier worker collects the `INFO` data (`metrics`).
 //!
-//! [`routes`] is the one place that knows which paths there are.
+//! All paths are defined in [`routes`].
 
 mod health;
 mod metrics;
@@ -24,24 +24,24 @@ use crate::connections::{listen, tls};
 use crate::node::Node;
 use metrics::Metrics;
 
-/// What the port serves.
+/// The state shared by the HTTP handlers.
 struct Http {
     node: Arc<Node>,
     metrics: Metrics,
     console: Console,
 }
 
-/// The thread, once there is one, and the loops that accept connections there.
+/// The lazily started HTTP thread and its accept loops.
 #[derive(Default)]
 struct Serving {
     thread: Option<Handle>,
     loops: Vec<AbortHandle>,
 }
 
-/// Serves the port of the settings, from now on also when they change.
+/// Serves the configured port, and rebinds when the settings change.
 ///
 /// # Errors
-/// When it cannot be listened on.
+/// If the port cannot be bound.
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let console = console(node);
     let site = Arc::new(Http { node: Arc::clone(node), metrics: Metrics::default(), console });
@@ -50,7 +50,8 @@ pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     node.http_port.open(&node.live.load().settings)
 }
 
-/// The console asks this node as any client does, and learns of the others from it.
+/// Creates the console, which connects to this node as a normal client and discovers the others
+/// through it.
 fn console(node: &Node) -> Console {
     let live = node.live.load();
     let settings = &live.settings;
@@ -68,7 +69,7 @@ fn console(node: &Node) -> Console {
         seeds: vec![format!("{host}:{port}")],
         security,
         sentinel_password: Vec::new(),
-        // Protected mode has been judged before: `lets_in`.
+        // The `Site` implementation has already enforced protected mode.
         open: true,
         login: None,
         page: None,
@@ -76,7 +77,7 @@ fn console(node: &Node) -> Console {
 }
 
 fn open(site: &Arc<Http>, serving: &mut Serving, settings: &Settings) -> anyhow::Result<()> {
-    // First: the new addresses may overlap the old ones.
+    // Close first: the new addresses may overlap the old ones.
     tls::close(&std::mem::take(&mut serving.loops));
     if settings.http_port == 0 {
         return Ok(());
@@ -104,7 +105,7 @@ impl Site for Http {
         routes::ROUTES
     }
 
-    /// As for clients: who may come to `port` in the clear may do so here, and `tls-port` means TLS.
+    /// Mirrors the client ports: `port` enables plaintext, and `tls-port` enables TLS.
     fn security(&self) -> Security {
         let live = self.node.live.load();
         let secured = live.settings.tls_port != 0;

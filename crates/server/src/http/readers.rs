@@ -1,11 +1,11 @@
-//! Who may read: the same users as for clients, with the same rights and the same log of refusals.
+//! HTTP authentication, with the same users, permissions and ACL log as client connections.
 
 use slotward_http::{Refusal, Request};
 
 use crate::node::Node;
 use crate::services::acl::Stranger;
 
-/// Whether the sender may run `INFO`.
+/// Checks that the request's user may run `INFO`.
 pub(super) fn admit(node: &Node, request: &Request) -> Result<(), Refusal> {
     let live = node.live.load();
     let settings = &live.settings;
@@ -19,7 +19,7 @@ pub(super) fn admit(node: &Node, request: &Request) -> Result<(), Refusal> {
         None => {
             let certified = node.acl.certified(settings, request.certified.as_deref());
             let known = certified.or_else(|| node.acl.newcomer());
-            known.ok_or(Refusal::Unknown("a user who may run INFO has to log in"))?
+            known.ok_or(Refusal::Unknown("log in as a user with permission to run INFO"))?
         }
     };
     if account.may_run(node.commands.registry(), "info") {

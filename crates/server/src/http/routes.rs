@@ -1,10 +1,10 @@
-//! Which paths there are.
+//! The HTTP route table.
 
 use slotward_http::{Access, Answer, Request, Response, Route};
 
 use super::{Http, health};
 
-/// All of them. Whatever else is to be served on this port gets its rows here.
+/// All routes. Add new endpoints here.
 pub(super) const ROUTES: &[Route<Http>] = &[
     Route { path: "/metrics", access: Access::Reader, answer: metrics },
     Route {

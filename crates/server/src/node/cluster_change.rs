@@ -1,4 +1,4 @@
-//! What a client asks of the cluster.
+//! Cluster changes requested by clients.
 
 use std::time::{Duration, Instant};
 
@@ -6,14 +6,14 @@ use slotward_failover::Rejected;
 use slotward_topology::{CommonKind, MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
-/// How long a change that was made for an older version is made anew, and how often.
+/// Timeout and interval for retrying a change after a version conflict.
 const OVERTAKEN_FOR: Duration = Duration::from_secs(10);
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(5);
 
-/// A change of the cluster that a client asks for.
+/// A cluster change requested by a client.
 #[derive(Debug)]
 pub(crate) enum ClusterChange {
-    /// `MEET`; the bus port is where a sentinel that lives in that node is found.
+    /// `MEET`. That node's embedded sentinel listens on the bus port.
     Meet {
         host: String,
         port: u16,
@@ -22,12 +22,12 @@ pub(crate) enum ClusterChange {
     AddSlots(Vec<Slot>),
     DelSlots(Vec<Slot>),
     FlushSlots,
-    /// `SETSLOT … NODE`: the slots have this master now; without slots it becomes one.
+    /// `SETSLOT … NODE`: assigns the slots to this node. With no slots, just makes it a master.
     GiveSlots {
         slots: Vec<Slot>,
         to: NodeId,
     },
-    /// Slots go whole to the shard of this node.
+    /// Moves whole slots to this node's shard.
     MoveSlots {
         slots: SlotRanges,
         to: NodeId,
@@ -40,33 +40,33 @@ pub(crate) enum ClusterChange {
     },
     Replicate(NodeId),
     Forget(NodeId),
-    /// A hard reset keeps the node's id, which nobody can mistake for another's.
+    /// Even a hard reset keeps the node's ID, which cannot be confused with another node's.
     Reset {
-        #[allow(dead_code, reason = "both ways are the same")]
+        #[allow(dead_code, reason = "hard and soft resets are identical")]
         hard: bool,
     },
     BumpEpoch,
     SetConfigEpoch(u64),
-    /// What all nodes have alike, anew, in the place of this version.
+    /// Replaces cluster-wide state if it is still at `version` (compare-and-swap).
     SetCommon {
         kind: CommonKind,
         version: u64,
         payload: Vec<u8>,
     },
-    /// The log cannot be bypassed: a takeover is a forced failover.
+    /// The Raft log cannot be bypassed: a takeover is a forced failover.
     Failover {
         force: bool,
-        #[allow(dead_code, reason = "is forced")]
+        #[allow(dead_code, reason = "a takeover is a forced failover")]
         takeover: bool,
     },
 }
 
-/// Why the cluster was not changed.
+/// The reason a cluster change failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NotChanged {
-    /// The reply's whole text.
+    /// The complete error reply.
     pub(crate) text: String,
-    /// Somebody else has changed the same before: the change is to be made anew.
+    /// The change conflicted with a concurrent one and should be retried.
     pub(crate) is_overtaken: bool,
 }
 
@@ -89,16 +89,17 @@ impl From<Rejected> for NotChanged {
     }
 }
 
-/// A change that may have to be made more than once, since others change the same.
+/// Retry state for a change that may conflict with concurrent ones.
 pub(crate) struct Attempts(Instant);
 
 impl Attempts {
-    /// The first begins.
+    /// Starts the retry deadline.
     pub(crate) fn begin() -> Attempts {
         Attempts(Instant::now() + OVERTAKEN_FOR)
     }
 
-    /// Whether to try again after this refusal; returns when this node may have learnt of the other change.
+    /// Whether to retry after this error. Sleeps first, so that this node can learn of the
+    /// conflicting change.
     pub(crate) async fn again(&self, refusal: &NotChanged) -> bool {
         if !refusal.is_overtaken || Instant::now() >= self.0 {
             return false;

@@ -13,31 +13,32 @@ use slotward_resp::Limits;
 use crate::services::observe::Attention;
 use crate::services::pubsub;
 
-/// The settings, and what follows from them.
+/// The current settings and values derived from them.
 #[derive(Debug)]
 pub(crate) struct Live {
-    /// As they were given.
+    /// The settings as configured.
     pub(crate) settings: Arc<Settings>,
-    /// What data commands look at.
+    /// Settings for data commands.
     pub(crate) data: DataSettings,
-    /// The same for commands of a master or a file. They were accepted once, perhaps under a higher limit.
+    /// Settings for commands replayed from a master or the AOF. These were already accepted once,
+    /// possibly under a higher limit.
     pub(crate) replayed: DataSettings,
-    /// What a client may send.
+    /// Request size limits.
     pub(crate) limits: Limits,
-    /// From what on a command is logged.
+    /// Thresholds for the command logs.
     pub(crate) attention: Attention,
-    /// Whether there is a histogram of how long each command takes.
+    /// Whether per-command latency histograms are recorded.
     pub(crate) tracks_latency: bool,
-    /// What all clients may hold together.
+    /// Limit on the total memory of all clients.
     pub(crate) client_memory_max: Option<u64>,
-    /// Whether replies wait for the in-sync set, if their connection says nothing else.
+    /// Whether replies wait for the in-sync set, unless the connection overrides this.
     pub(crate) in_sync: bool,
-    /// When a client is cut off whose replies pile up.
+    /// The output buffer limit of normal clients.
     pub(crate) output: BufferLimit,
 }
 
 impl Live {
-    /// What follows from these settings.
+    /// Derives the values from `settings`.
     pub(crate) fn new(settings: Arc<Settings>) -> Live {
         let data = data_settings(&settings);
         Live {
@@ -57,7 +58,7 @@ impl Live {
     }
 }
 
-/// How many databases there are: `databases`, in cluster mode `cluster-databases`.
+/// Returns the number of databases: `databases`, or `cluster-databases` in cluster mode.
 pub(crate) fn database_count(settings: &Settings) -> u32 {
     if settings.cluster_enabled { settings.cluster_databases } else { settings.databases }
 }
@@ -112,7 +113,8 @@ fn data_settings(settings: &Settings) -> DataSettings {
                 "uncompressed" => SeriesEncoding::Plain,
                 _ => SeriesEncoding::Compressed,
             },
-            // What is blocked by default is blocked anyway; `TS.INFO` does not show it, as in Redis Stack 7.4.
+            // `BLOCK` is the fallback anyway; leaving it unset hides it from `TS.INFO`, as in Redis
+            // Stack 7.4.
             policy: SeriesPolicy::from_name(settings.ts_duplicate_policy.as_bytes())
                 .filter(|policy| *policy != SeriesPolicy::Block),
             ignore: SeriesIgnore {

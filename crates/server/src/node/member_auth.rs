@@ -1,4 +1,4 @@
-//! Member authentication in a node: its credentials, and the check of the nodes that it connects to.
+//! Member authentication: the node's credentials, and verification of the peers it connects to.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -44,7 +44,7 @@ impl Node {
         });
     }
 
-    /// Connects to a node of the topology, and has it prove that it is that node.
+    /// Connects to a node of the topology and verifies its identity.
     pub(crate) async fn connect_member(
         &self,
         secured: bool,
@@ -65,7 +65,7 @@ impl Node {
         }
         let (map, mut client) =
             (self.slot_map.load_full(), RespClient::new(stream, ANSWER_PATIENCE));
-        // A node that lost its folder has the address under its old and its new id.
+        // A node that lost its data directory has the address under both its old and new IDs.
         let nodes = map.topology().nodes.values();
         for node in
             nodes.filter(|node| node.host == host && [node.port, node.tls_port].contains(&port))

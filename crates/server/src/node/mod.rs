@@ -64,74 +64,74 @@ use crate::services::stats::Stats;
 use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
 
-/// How long another node may take to answer.
+/// Timeout for a reply from another node.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A data node. One per process, shared by all its threads.
 pub(crate) struct Node {
-    /// When it started.
+    /// Process start time.
     pub(crate) started_at: Instant,
-    /// Names this run of the process: 40 hexadecimal digits.
+    /// Identifies this run of the process: 40 hexadecimal digits.
     pub(crate) run_id: String,
     /// The settings, as `CONFIG` reads and changes them.
     pub(crate) config: Mutex<Config>,
     /// The file that the settings came from; empty if there was none.
     pub(crate) config_file: String,
-    /// The settings, as everybody else reads them.
+    /// An immutable snapshot of the settings for all other readers.
     pub(crate) live: ArcSwap<Live>,
-    /// Sets the least important messages that are logged.
+    /// Sets the log level.
     pub(crate) set_log_level: fn(&str),
     /// All commands.
     pub(crate) commands: CommandTable,
-    /// Which version of the settings that all nodes share is in force here; 0 if there are none.
+    /// The applied version of the cluster-wide settings; 0 if there are none.
     pub(crate) settings_version: AtomicU64,
-    /// The moment of the last backup that this node was told of, in Unix seconds; 0 if there was none.
+    /// Time of the last backup reported to this node, in Unix seconds; 0 if none.
     pub(crate) backed_up_at: AtomicU64,
     /// The users.
     pub(crate) acl: Acl,
     /// The data.
     pub(crate) keyspace: &'static Keyspace,
-    /// Drops what takes long to drop.
+    /// Frees large values in the background.
     pub(crate) lazy_free: LazyFree,
     /// Role, epoch and lease.
     pub(crate) role: RoleView,
-    /// The slots served without further question.
+    /// Slots served without consulting the slot map.
     pub(crate) served: ServedSlots,
-    /// Those that are moved by hand.
+    /// Slots in the `MIGRATING` or `IMPORTING` state.
     pub(crate) open_slots: OpenSlots,
-    /// Those that are moved whole.
+    /// Slot moves in progress.
     pub(crate) moves: Moves,
-    /// Who owns which slot.
+    /// Slot ownership.
     pub(crate) slot_map: ArcSwap<SlotMap>,
-    /// The moment in which nobody executes.
+    /// The worker barrier.
     pub(crate) barrier: Arc<Barrier>,
     /// The connections.
     pub(crate) clients: Arc<Clients>,
     /// TLS.
     pub(crate) security: Security,
-    /// What is counted.
+    /// Statistics.
     pub(crate) stats: Stats,
-    /// Memory in use that is not counted as data; below zero when the count is too high.
+    /// Memory in use outside the dataset; negative if the dataset's size is overestimated.
     memory_beside_data: AtomicI64,
-    /// Connections to other servers that are used again.
+    /// Cached connections to other servers.
     pub(crate) cached_sockets: CachedSockets,
-    /// When it was last looked at because it seemed too much, on the steady clock.
+    /// Monotonic time of the last measurement triggered by an estimate above the limit.
     memory_measured_at: AtomicU64,
-    /// Who watches what is executed.
+    /// `MONITOR`, command logs and latency monitoring.
     pub(crate) observe: Observe,
     /// `CLIENT PAUSE`.
     pub(crate) pause: Pause,
-    /// Who has subscribed to what.
+    /// Pub/sub subscriptions.
     pub(crate) pubsub: Arc<PubSub>,
-    /// Which clients keep copies of which keys.
+    /// Key tracking for client-side caching.
     pub(crate) tracking: Arc<Tracking>,
     /// Indexes over documents.
     pub(crate) search: Arc<Search>,
     /// Scripts and functions.
     pub(crate) scripts: Scripts,
-    /// Which slots are next to be rid of what is over.
+    /// The next slots for active expiry to scan.
     pub(crate) expiry: Rota,
-    /// What clients of a replica have written.
+    /// Expiry of keys that clients wrote to a replica.
     pub(crate) replica_expiry: ReplicaExpiry,
     /// The log, the replicas, the master.
     pub(crate) replication: Replication,
@@ -139,92 +139,93 @@ pub(crate) struct Node {
     pub(crate) control: OnceLock<ControlHandle>,
     /// The sentinels of this node; held while that changes.
     pub(crate) sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
-    /// The sentinel that lives here.
+    /// The embedded sentinel.
     pub(crate) hosting: Hosting,
-    /// Where sentinels that watch this node hear of each other.
+    /// Lets the sentinels monitoring this node discover each other.
     pub(crate) meeting: Meeting,
-    /// The end.
+    /// Shutdown state.
     pub(crate) shutdown: Shutdown,
-    /// Whether due keys are looked for (`DEBUG SET-ACTIVE-EXPIRE`).
+    /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
     pub(crate) active_expiry: AtomicBool,
-    /// `DEBUG PAUSE-CRON`: nothing happens by itself, not even the end.
+    /// `DEBUG PAUSE-CRON`: pauses all periodic work, including shutdown.
     pub(crate) timers_paused: AtomicBool,
     /// Whether the watchdog has found a worker blocked.
     pub(crate) stalls: Stalls,
     /// The snapshot file.
     pub(crate) saves: Saves,
-    /// What snapshots hold in memory.
+    /// Memory held by snapshots.
     pub(crate) pressure: Arc<Pressure>,
     /// Files with data that the node had to discard.
     pub(crate) rollbacks: Rollbacks,
-    /// Where connections wait whose replies are held back.
+    /// Wait queues for connections with held replies.
     pub(crate) gates: Arc<Gates>,
-    /// The append-only log.
+    /// The AOF.
     pub(crate) aof: Aof,
-    /// Who holds what this master answers for.
+    /// The in-sync set's acknowledgements of this master's writes.
     pub(crate) in_sync: InSync,
-    /// What is loaded from disk at the start.
+    /// Progress of loading from disk at startup.
     pub(crate) loading: Loading,
-    /// Memory in use before there were data and clients.
+    /// Memory in use at startup, before any data or clients.
     pub(crate) memory_at_start: u64,
-    /// Most memory ever seen in use.
+    /// Peak memory usage.
     pub(crate) memory_peak: Peak,
-    /// Where clients are served.
+    /// The client listeners.
     pub(crate) listening: Listening,
-    /// Where metrics and health are served.
+    /// The HTTP listener for metrics and health checks.
     pub(crate) http_port: HttpPort,
-    /// The thread on which they are let in, once there is one.
+    /// The runtime that accepts connections, once started.
     pub(crate) accept_runtime: OnceLock<Handle>,
     workers: OnceLock<Vec<Inbox>>,
-    /// A worker without connections: what must not wait for a client's long command runs there.
+    /// A worker without connections, for tasks that must not wait behind a client's slow command.
     applier: OnceLock<Inbox>,
     seed: u64,
 }
 
-/// The most of something that was ever seen.
+/// A high-water mark.
 #[derive(Debug, Default)]
 pub(crate) struct Peak {
     pub(crate) bytes: AtomicU64,
-    /// When that was, in seconds since 1970.
+    /// Time of the peak, in Unix seconds.
     pub(crate) at_s: AtomicI64,
 }
 
-/// What a node asks of the process that it runs in.
+/// Hooks provided by the process that hosts the node.
 pub struct Host {
-    /// Starts a sentinel there; without it, a node that names none meets nobody.
+    /// Starts an embedded sentinel. Without it, a node with no configured sentinels cannot `MEET`
+    /// others.
     pub sentinel: Option<HostSentinel>,
-    /// Sets the least important messages that are logged.
+    /// Sets the log level.
     pub set_log_level: fn(&str),
 }
 
 impl Default for Host {
-    /// Nothing that a node could not do without.
+    /// No embedded sentinel and no log level control.
     fn default() -> Self {
         Host { sentinel: None, set_log_level: |_| {} }
     }
 }
 
-/// What a node is made of that differs from process to process.
+/// Parameters for constructing a node.
 pub(crate) struct Origin {
     /// The settings.
     pub(crate) config: Config,
-    /// The file they came from.
+    /// The path of the configuration file.
     pub(crate) config_file: String,
-    /// How many workers there will be.
+    /// The number of workers.
     pub(crate) workers: usize,
     /// Random bits: for hashing, for ids.
     pub(crate) seed: [u64; 4],
-    /// Who owns which slot at the start.
+    /// The initial slot ownership.
     pub(crate) slot_map: SlotMap,
-    /// The sentinels that it has from the start.
+    /// The initial sentinels.
     pub(crate) sentinel_group: Option<SentinelGroup>,
-    /// What the process does for it.
+    /// Hooks of the host process.
     pub(crate) host: Host,
     /// All commands.
     pub(crate) commands: CommandTable,
 }
 
-/// There is one node in a process, and its data live as long as the process does.
+/// Leaks the keyspace: there is one node per process, and its data lives until exit.
 fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keyspace> {
     let keyspace = Keyspace::new(u16::try_from(database_count(settings))?, seed);
     keyspace.set_access_rule(eviction::access_rule(settings));
@@ -232,11 +233,11 @@ fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keysp
 }
 
 impl Node {
-    /// A node that serves nobody yet.
+    /// Creates a node that does not serve clients yet.
     pub(crate) fn new(origin: Origin) -> anyhow::Result<Arc<Node>> {
         let settings = origin.config.settings().clone();
         let (managed, seed) = (origin.sentinel_group.is_some(), origin.seed);
-        // It goes on with the users that its sentinels kept.
+        // A released node keeps the users it got from its sentinels.
         let is_released = control::has_note(&settings);
         let (commands, keyspace) = (origin.commands, new_keyspace(&settings, seed[3])?);
         let (clients, threads) = (Arc::<Clients>::default(), origin.workers + 1);
@@ -308,31 +309,31 @@ impl Node {
         Arc::new(self)
     }
 
-    /// Has those told of changed keys who keep copies of them.
+    /// Subscribes client tracking and search indexing to key changes.
     fn listen_to_keys(&self) {
         self.keyspace.set_listener(self.tracking.clone());
         self.keyspace.set_observer(self.search.clone());
     }
 
-    /// Makes the workers known to those who send them work.
+    /// Registers the workers' inboxes.
     pub(crate) fn set_workers(&self, inboxes: Vec<Inbox>, applier: Inbox) {
         assert!(self.workers.set(inboxes).is_ok(), "the workers start once");
         assert!(self.applier.set(applier).is_ok(), "the workers start once");
     }
 
-    /// How many workers there are.
+    /// The number of workers.
     pub(crate) fn worker_count(&self) -> usize {
         self.workers.get().map_or(0, Vec::len)
     }
 
-    /// Sends work to the worker whose turn it is, by number.
+    /// Sends a job to worker `turn`, modulo the number of workers.
     pub(crate) fn send(&self, turn: usize, job: Job) {
         let workers = self.workers.get().expect("the workers have started");
-        // A worker's inbox closes at the shutdown; what comes then is not served any more.
+        // Inboxes close at shutdown; later jobs are dropped.
         let _closed = workers[turn % workers.len()].send(job);
     }
 
-    /// Runs a task on a worker's thread, until it ends or the node does.
+    /// Spawns a task on a worker's thread. It runs until completion or shutdown.
     pub(crate) fn spawn_on<F, T>(&self, worker: usize, task: T)
     where
         T: FnOnce(Rc<Worker>) -> F + Send + 'static,
@@ -344,13 +345,13 @@ impl Node {
         self.send(worker, Job::Run(Box::new(boxed)));
     }
 
-    /// Returns when every worker has gone once through what it was doing.
+    /// Waits until every worker has finished its current round.
     pub(crate) async fn workers_caught_up(&self) {
         self.on_each_worker(|_| async {}).await;
     }
 
-    /// Returns when the commands on data that were executed have been answered, as far as the sockets take the
-    /// replies. Those that wait for the disk or for replicas get a moment. The caller holds such commands.
+    /// Waits until the replies to executed data commands are written, as far as the sockets accept
+    /// them. Held replies get a short grace period. The caller must block new data commands.
     pub(crate) async fn replies_written(&self) {
         self.on_each_worker(|worker| async move { worker.owed.settled().await }).await;
     }
@@ -361,7 +362,7 @@ impl Node {
             let (sender, receiver) = tokio::sync::oneshot::channel();
             self.spawn_on(worker, move |worker| async move {
                 task(worker).await;
-                // Nobody listens any more only when the node ends.
+                // The receiver is dropped only at shutdown.
                 let _ended = sender.send(());
             });
             receiver
@@ -371,7 +372,7 @@ impl Node {
         }
     }
 
-    /// Runs a task on the thread that serves no connections, until it ends or the node does.
+    /// Spawns a task on the applier thread. It runs until completion or shutdown.
     pub(crate) fn spawn_on_applier<F, T>(&self, task: T)
     where
         T: FnOnce(Rc<Worker>) -> F + Send + 'static,
@@ -381,18 +382,19 @@ impl Node {
             Box::pin(task(worker))
         };
         let applier = self.applier.get().expect("the workers have started");
-        // Its inbox closes at the shutdown; what comes then is not done any more.
+        // The inbox closes at shutdown; later jobs are dropped.
         let _closed = applier.send(Job::Run(Box::new(boxed)));
     }
 
-    /// The seed of a worker's randomness.
+    /// Returns a worker's RNG seed.
     pub(crate) fn seed_for(&self, worker: usize) -> u64 {
         self.seed.wrapping_add((worker as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    /// What becomes of keys whose time has come: a master removes them, a replica hides them until
-    /// its master has them removed. While writes are paused nothing is removed either, nor by a
-    /// master without a lease: its log stands still, so that it can go on where its successor began.
+    /// Returns the policy for expired keys: a master deletes them; a replica hides them until its
+    /// master propagates the deletion. Nothing is deleted while writes are paused, or by a master
+    /// without a lease: its log must not advance, so that it can resume from where its successor
+    /// began.
     #[inline]
     pub(crate) fn expiry_policy(&self) -> ExpiryPolicy {
         let word = self.role.load();
@@ -400,7 +402,7 @@ impl Node {
         self.expiry_policy_of(word, self.role.holds_lease(word), paused)
     }
 
-    /// The same for who has looked at the lease and for a pause.
+    /// Like [`Node::expiry_policy`], for callers that have already read the lease and pause state.
     #[inline]
     pub(crate) fn expiry_policy_of(
         &self,
@@ -415,13 +417,13 @@ impl Node {
         }
     }
 
-    /// Whether somebody wants to know which keys have ended: replicas, subscribers, or clients that keep copies.
+    /// Whether expired keys must be reported to replicas, subscribers or tracking clients.
     pub(crate) fn tells_of_expiry(&self) -> bool {
         self.replication.wants_writes() || self.pubsub.has_subscribers() || self.tracking.is_used()
     }
 
-    /// Tells the replicas, and those who listen, of keys that were removed because their time had
-    /// come. To be called while the slots are still held.
+    /// Propagates expired keys to replicas and notifies subscribers. Call while the slots are still
+    /// locked.
     pub(crate) fn propagate_expired(&self, db: &mut Db<'_>) -> usize {
         if !self.tells_of_expiry() {
             let keys = db.take_expired().len();
@@ -437,11 +439,11 @@ impl Node {
         removed.len()
     }
 
-    /// The same, but for the replicas: they are told by the caller.
+    /// Like [`Node::propagate_expired`], but leaves replication to the caller.
     pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Removal> {
         let live = self.live.load();
         let removed = slotward_commands::take_removals(db, live.data.lazy_free.expire);
-        // What had ended before it was loaded is told apart from what ends here.
+        // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.loading.is_active() {
             self.stats.rare.on_removed(&removed);
         }
@@ -450,9 +452,9 @@ impl Node {
         removed
     }
 
-    /// Counts keys that were removed because their time had come, and hashes that have lost fields.
+    /// Counts expired keys and hashes with expired fields.
     pub(crate) fn count_expired(&self, keys: usize, hashes: &[ExpiredFields]) -> usize {
-        // What had ended before it was loaded is told apart from what ends here.
+        // Keys that expire during loading are counted separately.
         if keys + hashes.len() > 0 && !self.loading.is_active() {
             let fields = hashes.iter().map(|hash| hash.fields.len()).sum();
             self.stats.rare.on_expired(keys, fields);
@@ -460,7 +462,7 @@ impl Node {
         keys + hashes.len()
     }
 
-    /// Whether keys and shard channels of this slot are read here: by its master and by its replicas.
+    /// Whether this node, as master or replica, serves reads of the slot's keys and shard channels.
     pub(crate) fn may_read(&self, slot: Slot) -> bool {
         self.served.contains(slot)
             || self.slot_map.load().route(slot, true, false) == slotward_topology::Route::Serve
@@ -469,14 +471,14 @@ impl Node {
     /// Connects to another server, under TLS if `secured`.
     ///
     /// # Errors
-    /// When nobody answers, or not as the rules want it.
+    /// If the connection or the TLS handshake fails.
     pub(crate) async fn connect(&self, secured: bool, host: &str, port: u16) -> io::Result<Stream> {
         let source = self.live.load().settings.bind_source_addr.clone();
         self.security.connect(&source, secured, (host, port)).await
     }
 
-    /// Asks another node over this connection to it. Says the password first that nodes have for each other, if there
-    /// is one.
+    /// Wraps a connection to another node in a client, and authenticates with the inter-node
+    /// password if there is one.
     ///
     /// # Errors
     /// When the connection breaks, or the node refuses the password.
@@ -490,13 +492,14 @@ impl Node {
         }
     }
 
-    /// A connection may hold another amount of memory now.
+    /// Updates the accounting after a connection's memory usage may have changed.
     #[inline]
     pub(crate) fn note_client(&self, live: &Live, client: &Client) {
         client_eviction::note(&self.clients, &self.stats, live.client_memory_max, client);
     }
 
-    /// Ends clients that hold too much together. To be called now and then: it finds what nobody notices by himself.
+    /// Evicts clients if their total memory exceeds the limit. Call periodically to catch growth
+    /// that no connection reports itself.
     pub(crate) fn evict_clients(&self) {
         if let Some(limit) = self.live.load().client_memory_max {
             client_eviction::evict(&self.clients, &self.stats, limit);
@@ -518,20 +521,20 @@ impl Node {
         self.live.load().settings.cluster_enabled
     }
 
-    /// How long the node has been running.
+    /// Seconds since startup.
     pub(crate) fn uptime_seconds(&self) -> u64 {
         self.started_at.elapsed().as_secs()
     }
 
-    /// How much memory is in use, buffers included: the data as they are counted, and the rest as it
-    /// was when it was last looked at.
+    /// Estimates memory usage, including buffers: the tracked dataset size plus the last measured
+    /// overhead.
     pub(crate) fn memory_estimate(&self) -> u64 {
         let rest = self.memory_beside_data.load(Ordering::Relaxed);
         self.keyspace.memory_used().saturating_add_signed(rest)
     }
 
-    /// Whether more memory is in use than this. Before it says so it looks again, unless it has within so many
-    /// milliseconds: that takes long.
+    /// Whether memory usage exceeds `limit`. Measures again before returning true, unless it did so
+    /// within `fresh_ms`, since measuring is slow.
     pub(crate) fn exceeds_memory(&self, limit: u64, fresh_ms: u64) -> bool {
         if self.memory_estimate() <= limit {
             return false;
@@ -544,13 +547,13 @@ impl Node {
         self.memory_estimate() > limit
     }
 
-    /// What is held beyond the backlog, for replicas that lag. No key goes for it: its removal would only make
-    /// the log longer.
+    /// Log bytes retained beyond the backlog for lagging replicas. They do not count towards
+    /// eviction, which would only grow the log.
     pub(crate) fn replica_bytes(&self) -> u64 {
         self.replication.bytes_beyond(self.live.load().settings.repl_backlog_size)
     }
 
-    /// Looks at how much memory is in use beside the data.
+    /// Measures the memory in use outside the dataset.
     pub(crate) fn measure_memory(&self) {
         let used = memory::allocated().unwrap_or_else(memory::resident_bytes);
         let data = self.keyspace.memory_used() + self.replica_bytes();
@@ -558,7 +561,7 @@ impl Node {
         self.note_memory(used);
     }
 
-    /// Notes how much memory is in use.
+    /// Updates the peak memory usage and returns it.
     pub(crate) fn note_memory(&self, used: u64) -> u64 {
         let before = self.memory_peak.bytes.fetch_max(used, Ordering::Relaxed);
         if used > before {

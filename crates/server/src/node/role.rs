@@ -1,4 +1,4 @@
-//! What this node may do at this moment: its role, its epoch, its lease, the slots it serves.
+//! The node's current role, epoch, lease and served slots.
 //!
 //! Written by the control plane (or, in a standalone node, by `REPLICAOF`), read by the workers
 //! with every command. Decides nothing itself.
@@ -16,7 +16,7 @@ const MASTER: u64 = 1 << 63;
 const MANAGED: u64 = 1 << 62;
 const EPOCH: u64 = MANAGED - 1;
 
-/// Role and epoch, read in one piece. Equal words are the same term of the same role.
+/// Role and epoch, packed into one atomic word. Equal words mean the same role in the same epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RoleWord(u64);
 
@@ -54,32 +54,32 @@ impl RoleView {
         }
     }
 
-    /// From now on sentinels decide the role; until they give it one the node serves nothing. To be
-    /// called inside the worker barrier, so that what was executed before has been answered for.
+    /// Hands control of the role to the sentinels; the node serves nothing until they assign one.
+    /// Call inside the worker barrier, so that earlier commands have completed.
     pub(crate) fn manage(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
         self.word.store(MANAGED, Ordering::SeqCst);
     }
 
-    /// Sentinels decide the role no more: a master needs no lease from here on. To be called inside the worker
-    /// barrier, when what was executed before has been answered.
+    /// Ends sentinel control of the role: a master no longer needs a lease. Call inside the worker
+    /// barrier, after earlier commands have been replied to.
     pub(crate) fn release(&self, master: bool) {
         self.word.store(if master { MASTER } else { 0 }, Ordering::SeqCst);
         self.lease_until.store(u64::MAX, Ordering::SeqCst);
     }
 
-    /// Role and epoch now.
+    /// The current role and epoch.
     #[inline]
     pub(crate) fn load(&self) -> RoleWord {
         RoleWord(self.word.load(Ordering::Acquire))
     }
 
-    /// Takes a role in an epoch. Ends the lease of the role before, if there was one.
+    /// Sets the role and epoch, and drops any lease of the previous role.
     ///
-    /// Commands that are being executed at this moment may still take effect: who needs that none
-    /// does (a demotion that goes on to follow another master) runs the worker barrier after it.
+    /// In-flight commands may still take effect. A caller that must rule this out (a demotion
+    /// before following another master) runs the worker barrier afterwards.
     ///
-    /// Epochs are a shard's: they fall when the node moves to another shard.
+    /// Epochs are per shard, so they can decrease when the node moves to another shard.
     pub(crate) fn set_role(&self, master: bool, epoch: Epoch) {
         let before = self.load();
         assert!(epoch.0 <= EPOCH, "epoch {epoch} is out of range");
@@ -90,13 +90,13 @@ impl RoleView {
         self.word.store(role | (before.0 & MANAGED) | epoch.0, Ordering::SeqCst);
     }
 
-    /// Holds the lease up to this moment of the steady clock. It may become shorter: a master whom
-    /// nobody could succeed holds it without end until it gets a successor.
+    /// Sets the lease's expiry time on the monotonic clock. It may move backwards: a master with no
+    /// possible successor holds an unlimited lease until it gets one.
     pub(crate) fn set_lease(&self, until: Millis) {
         self.lease_until.store(until.0, Ordering::SeqCst);
     }
 
-    /// Gives the lease up at once.
+    /// Drops the lease immediately.
     pub(crate) fn end_lease(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
     }
@@ -111,7 +111,8 @@ impl RoleView {
         clock::boot_now().0 < self.lease_until.load(Ordering::SeqCst)
     }
 
-    /// For how long a master may go on if nobody renews its lease. None if it needs no lease, or has none.
+    /// Time until the lease expires unless renewed. `None` if the node needs no lease or the lease
+    /// is unlimited.
     pub(crate) fn lease_left(&self) -> Option<Millis> {
         let word = self.load();
         let until = self.lease_until.load(Ordering::SeqCst);
@@ -125,23 +126,23 @@ impl RoleView {
         if !word.is_managed() {
             return true;
         }
-        // The lease first: a role that changes after it was read has ended the lease before.
+        // Check the lease first: a role change drops the lease before it updates the word.
         self.holds_lease(word) && self.word.load(Ordering::SeqCst) == word.0
     }
 }
 
-/// The slots whose keys this node serves without further question, one bit each. All of them
-/// outside cluster mode.
+/// Bitmap of the slots that this node serves without consulting the slot map. All are set outside
+/// cluster mode.
 ///
-/// A bit is set or cleared by the control plane; a command looks under the lock of the slot. To be
-/// sure that no command still runs in a slot just cleared, lock the slot or run the barrier after.
+/// The control plane updates the bits; a command checks its bit under the slot lock. To ensure that
+/// no command is still running in a cleared slot, lock the slot or run the barrier afterwards.
 #[derive(Debug)]
 pub(crate) struct ServedSlots {
     bits: Box<[AtomicU64]>,
 }
 
 impl ServedSlots {
-    /// All slots (outside cluster mode), or none until a slot map says so.
+    /// Starts with all slots (outside cluster mode), or with none until a slot map arrives.
     pub(crate) fn new(all: bool) -> Self {
         let word = if all { u64::MAX } else { 0 };
         let words = usize::from(Slot::COUNT) / 64;
@@ -154,7 +155,7 @@ impl ServedSlots {
         self.bits[slot.index() / 64].load(Ordering::Acquire) & (1 << (slot.index() % 64)) != 0
     }
 
-    /// Says of one slot whether it is served here.
+    /// Sets whether one slot is served.
     pub(crate) fn put(&self, slot: Slot, served: bool) {
         let (word, bit) = (&self.bits[slot.index() / 64], 1 << (slot.index() % 64));
         if served {
@@ -164,7 +165,7 @@ impl ServedSlots {
         }
     }
 
-    /// Says of every slot whether it is served here.
+    /// Recomputes the whole bitmap.
     pub(crate) fn set(&self, served: impl Fn(Slot) -> bool) {
         let mut words = vec![0u64; self.bits.len()];
         for slot in Slot::all().filter(|slot| served(*slot)) {

@@ -1,4 +1,4 @@
-//! The end of the node, wherever it is asked for.
+//! Shutdown coordination.
 
 use std::os::fd::OwnedFd;
 
@@ -8,52 +8,52 @@ use tokio::sync::watch;
 
 use crate::platform::clock;
 
-/// How far the end has come.
+/// The shutdown stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum Stage {
-    /// Nobody wants it.
+    /// No shutdown is requested.
     #[default]
     Running,
-    /// Somebody asked for it (a signal, `SHUTDOWN`): the node leaves its shard in order.
+    /// Requested by a signal or `SHUTDOWN`: the node leaves its shard gracefully.
     Asked,
-    /// Somebody asked for it at once.
+    /// An immediate shutdown is requested.
     Hurried,
     /// Workers stop.
     Begun,
 }
 
-/// How the end is to be.
+/// Options of a shutdown request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Wish {
-    /// Wait for nobody.
+    /// Skip all waiting.
     pub(crate) now: bool,
-    /// Whether the data are to be saved; without a word, if there are save points.
+    /// Whether to save the data; `None` saves if save points are configured.
     pub(crate) save: Option<bool>,
-    /// End even if they cannot be.
+    /// Shut down even if saving fails.
     pub(crate) force: bool,
 }
 
-/// Tells everybody that the node ends.
+/// Broadcasts the shutdown stage.
 #[derive(Debug, Default)]
 pub(crate) struct Shutdown(
     watch::Sender<Stage>,
     Mutex<Wish>,
     Mutex<Option<Awaited>>,
-    /// The connections of those who asked.
+    /// The connections of the clients that requested shutdown.
     Mutex<Vec<OwnedFd>>,
 );
 
-/// What replicas are waited for.
+/// The wait for replicas to catch up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Awaited {
-    /// They are to have the log up to here…
+    /// The offset that replicas must reach.
     pub(crate) end: ReplOffset,
-    /// …before this moment of the steady clock.
+    /// The deadline, on the monotonic clock.
     pub(crate) deadline: Millis,
 }
 
 impl Shutdown {
-    /// Asks for the end. Asked for once more, or `now`, it does not wait for anybody.
+    /// Requests shutdown. A repeated request, or `now`, makes it immediate.
     pub(crate) fn ask(&self, wish: Wish) {
         *self.1.lock() = wish;
         self.0.send_modify(|stage| {
@@ -65,44 +65,44 @@ impl Shutdown {
         });
     }
 
-    /// Keeps the connection of who asked open until the process has ended. Its end is the answer to `SHUTDOWN`, and after
-    /// that a script may start another server on the same ports.
+    /// Keeps the requesting client's connection open until the process exits. The close is the
+    /// reply to `SHUTDOWN`, after which a script may start another server on the same ports.
     pub(crate) fn keep_open(&self, connection: OwnedFd) {
         self.3.lock().push(connection);
     }
 
-    /// The end of the process ends these connections.
+    /// Leaks these connections, so that only process exit closes them.
     pub(crate) fn leave_open(&self) {
         std::mem::forget(std::mem::take(&mut *self.3.lock()));
     }
 
-    /// Replicas are waited for, or not any more; what they were waited for before.
+    /// Sets or clears the wait for replicas, and returns the previous one.
     pub(crate) fn set_awaited(&self, awaited: Option<Awaited>) -> Option<Awaited> {
         std::mem::replace(&mut *self.2.lock(), awaited)
     }
 
-    /// What replicas are waited for, or were.
+    /// The current or last wait for replicas.
     pub(crate) fn awaited(&self) -> Option<Awaited> {
         *self.2.lock()
     }
 
-    /// For how many milliseconds replicas are still waited for, if the end has come so far.
+    /// Milliseconds left to wait for replicas, if shutdown has reached that step.
     pub(crate) fn milliseconds_left(&self) -> Option<u64> {
         self.awaited().map(|awaited| awaited.deadline.since(clock::boot_now()).0)
     }
 
-    /// How the end is to be, by the last word.
+    /// The options of the latest request.
     pub(crate) fn wish(&self) -> Wish {
         *self.1.lock()
     }
 
-    /// There is no end after all: something went wrong on the way.
+    /// Aborts the shutdown after an error.
     pub(crate) fn fail(&self) {
         self.0.send_replace(Stage::Running);
         self.3.lock().clear();
     }
 
-    /// Takes the request back; false if there is none, or if it is too late.
+    /// Cancels the request. Returns false if there is none or it is too late.
     pub(crate) fn cancel(&self) -> bool {
         let cancelled = self.0.send_if_modified(|stage| {
             let asked = *stage == Stage::Asked;
@@ -117,43 +117,43 @@ impl Shutdown {
         cancelled
     }
 
-    /// Waits until somebody asks for the end.
+    /// Waits until shutdown is requested.
     pub(crate) async fn asked(&self) {
         self.until(|stage| stage >= Stage::Asked).await;
     }
 
-    /// Waits until the end is not to wait for anybody.
+    /// Waits until an immediate shutdown is requested.
     pub(crate) async fn hurried(&self) {
         self.until(|stage| stage >= Stage::Hurried).await;
     }
 
-    /// Waits until the request is taken back.
+    /// Waits until the request is cancelled.
     pub(crate) async fn cancelled(&self) {
         self.until(|stage| stage == Stage::Running).await;
     }
 
-    /// Begins the end: workers stop.
+    /// Begins the shutdown: workers stop.
     pub(crate) fn begin(&self) {
         self.0.send_replace(Stage::Begun);
     }
 
-    /// Whether the end has been asked for.
+    /// Whether shutdown has been requested.
     pub(crate) fn is_asked(&self) -> bool {
         *self.0.borrow() >= Stage::Asked
     }
 
-    /// Whether the end has begun.
+    /// Whether shutdown has begun.
     pub(crate) fn has_begun(&self) -> bool {
         *self.0.borrow() == Stage::Begun
     }
 
-    /// Waits until the end begins.
+    /// Waits until shutdown begins.
     pub(crate) async fn begun(&self) {
         self.until(|stage| stage == Stage::Begun).await;
     }
 
     async fn until(&self, holds: impl Fn(Stage) -> bool) {
-        // The sender is in `self`: it is not gone.
+        // Cannot fail: `self` owns the sender.
         let mut stages = self.0.subscribe();
         let _here = stages.wait_for(|stage| holds(*stage)).await;
     }

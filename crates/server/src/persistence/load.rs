@@ -1,4 +1,5 @@
-//! Loading a data set: one thread finds whole entries in the stream, all of them read and insert.
+//! Parallel RDB loading: one thread splits the stream into chunks of whole entries, and all threads
+//! decode and insert them.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -19,64 +20,64 @@ use crate::platform::clock;
 use crate::platform::threads::Courtesy;
 use crate::search::stored::StoredSearch;
 
-/// Parts that a thread may have waiting.
+/// Maximum chunks queued per helper thread.
 const PARTS_AHEAD: usize = 2;
-/// Entries whose places are fetched from memory together.
+/// Number of entries prefetched together.
 const BATCH: usize = 16;
-/// Entries inserted at a time: threads that meet in one slot hand it over no more often.
+/// Entries inserted per run. Limits how often threads contending for a slot hand over its lock.
 const STRETCH: usize = 16 * BATCH;
-/// Keys that could not be kept are named up to this number.
+/// Maximum number of skipped keys that are logged by name.
 const NAMED_MAX: u64 = 10;
 
-/// What becomes of keys whose time has come.
+/// The handling of already expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// They are kept: whoever is master removes them.
+    /// Keep them: the master deletes them.
     Keep,
-    /// They are left out, unless others may go on from where the data set stands.
+    /// Drop them, unless replicas may partially resync from the RDB's position.
     Drop,
 }
 
-/// How far a loading has come, for those who ask.
+/// Progress counters of a load.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     /// Bytes read.
     pub(crate) bytes: AtomicU64,
     /// Keys loaded.
     pub(crate) keys: AtomicU64,
-    /// Keys left out because their time had come.
+    /// Keys dropped because they had expired.
     pub(crate) expired: AtomicU64,
-    /// Collections without elements, passed over.
+    /// Empty collections skipped.
     empty: AtomicU64,
-    /// Values and other data of modules, passed over.
+    /// Module values and auxiliary data skipped.
     of_modules: AtomicU64,
     stopped: AtomicBool,
 }
 
 impl Counts {
-    /// Whether something was passed over that only modules can read.
+    /// Whether any module data was skipped.
     pub(crate) fn has_skipped_modules(&self) -> bool {
         self.of_modules.load(Ordering::Relaxed) > 0
     }
 
-    /// Has the loading end early.
+    /// Cancels the load.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 }
 
-/// What a stream says beside its keys.
+/// The contents of an RDB other than its keys.
 #[derive(Debug, Default)]
 pub(crate) struct About {
-    /// Where it stands in a replication stream.
+    /// The replication position.
     pub(crate) stream: Option<StreamAux>,
-    /// What else it says, by name.
+    /// Auxiliary fields, by name.
     pub(crate) more: BTreeMap<String, String>,
-    /// Libraries of functions, as text.
+    /// Source code of function libraries.
     pub(crate) functions: Vec<Vec<u8>>,
-    /// Scripts that the log behind it may call by their digests: Redis before version 7 had them there.
+    /// Scripts that later commands may call by SHA. Redis before version 7 stored them in the RDB.
     pub(crate) scripts: Vec<Vec<u8>>,
-    /// Definitions of indexes.
+    /// Search index definitions.
     pub(crate) search: StoredSearch,
 }
 
@@ -85,25 +86,25 @@ pub(crate) struct About {
 pub(crate) enum LoadError {
     #[error("{error} (at byte {position})")]
     Rdb {
-        /// What is wrong.
+        /// The underlying error.
         error: RdbError,
-        /// Where, more or less.
+        /// The approximate byte offset.
         position: u64,
     },
     #[error("the data set has a database {0}, which this server does not have")]
     NoSuchDatabase(u64),
-    #[error("a library of functions cannot be loaded: {0}")]
+    #[error("a function library cannot be loaded: {0}")]
     Function(String),
     #[error("a search index cannot be loaded: {0}")]
     Search(String),
-    #[error("the thread that loads ended")]
+    #[error("the loader thread exited")]
     Gone,
-    #[error("it was stopped")]
+    #[error("loading was cancelled")]
     Stopped,
 }
 
 impl LoadError {
-    /// What an operator can do about it.
+    /// Recovery advice for the operator.
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             LoadError::Rdb {
@@ -117,7 +118,7 @@ impl LoadError {
         }
     }
 
-    /// Whether the same data set could not be loaded another time either.
+    /// Whether retrying with the same data would fail again.
     pub(crate) fn is_lasting(&self) -> bool {
         match self {
             LoadError::Rdb { error, .. } => error.is_lasting(),
@@ -127,8 +128,8 @@ impl LoadError {
     }
 }
 
-/// Loads a whole stream into a keyspace with so many threads, this one included. Gives what was read
-/// of the source beyond the stream's end.
+/// Loads an RDB stream using `threads` threads, including this one. Returns its metadata, the
+/// source, and any bytes read past its end.
 pub(crate) fn load<R: Read>(
     source: R,
     (keyspace, live): (&Keyspace, &Live),
@@ -172,7 +173,7 @@ pub(crate) fn load<R: Read>(
     Ok((about, source, rest))
 }
 
-/// Where parts are sent to a thread that helps.
+/// The queue of a helper thread.
 type Helper = SyncSender<(DbIndex, Entries)>;
 
 struct Loader<'l> {
@@ -182,7 +183,7 @@ struct Loader<'l> {
     drop_due: AtomicBool,
     now: UnixMillis,
     counts: &'l Counts,
-    /// The first thing that went wrong on another thread.
+    /// The first error on a helper thread.
     failure: Mutex<Option<LoadError>>,
 }
 
@@ -209,7 +210,7 @@ impl<'l> Loader<'l> {
             match next.map_err(|error| LoadError::Rdb { error, position })? {
                 Part::Entries(entries) => {
                     if let Some(entries) = hand_out(helpers, &mut turn, (db, entries)) {
-                        // Everybody is busy.
+                        // All helpers are busy.
                         self.load_part(db, entries)?;
                     }
                 }
@@ -234,7 +235,7 @@ impl<'l> Loader<'l> {
                 about.more.insert(text(&name), text(&value));
                 about.stream = stream_of(&about.more);
                 if about.stream.is_some() {
-                    // Replicas that have these keys hear of their end from the log alone.
+                    // Replicas that hold these keys learn of their expiry only through the log.
                     self.drop_due.store(false, Ordering::Relaxed);
                 }
             }
@@ -251,10 +252,10 @@ impl<'l> Loader<'l> {
 
     fn on_passed(&self, module: &str) {
         self.counts.of_modules.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!("skipping data of the module type {module} beside the keys");
+        tracing::warn!("skipping auxiliary data of module type {module}");
     }
 
-    /// Definitions of indexes, which have to be in a form that is known.
+    /// Reads search index definitions, which must be in a known format.
     fn on_search(&self, data: ModuleData, about: &mut About) -> Result<(), LoadError> {
         let module = data.type_name.clone();
         match about.search.read(data) {
@@ -266,7 +267,7 @@ impl<'l> Loader<'l> {
         }
     }
 
-    /// Loads parts until there are no more, or something goes wrong anywhere.
+    /// Loads chunks until the queue closes or any thread fails.
     fn help(&self, parts: &Receiver<(DbIndex, Entries)>) {
         for (db, entries) in parts {
             if self.is_stopped() {
@@ -304,7 +305,7 @@ impl<'l> Loader<'l> {
         }
     }
 
-    /// Inserts the entries and leaves none.
+    /// Drains `entries` into the keyspace.
     fn insert(&self, db: DbIndex, entries: &mut Vec<Entry>) {
         if self.drop_due.load(Ordering::Relaxed) {
             let before = entries.len();
@@ -323,7 +324,7 @@ impl<'l> Loader<'l> {
         }
     }
 
-    /// Inserts some entries. What is held of the last one's slot serves the next batch.
+    /// Inserts a batch. The last slot's lock stays in `held` for the next batch.
     fn insert_batch(
         &self,
         db: DbIndex,
@@ -331,7 +332,7 @@ impl<'l> Loader<'l> {
         held: &mut Option<(Slot, Locked<'l>)>,
     ) {
         let keyspace = self.keyspace;
-        // While one key's line is on its way from memory, the next one's is asked for.
+        // Prefetch, so that the keys' cache misses overlap.
         let mut places = SmallVec::<[(Slot, u64); BATCH]>::new();
         for entry in &*entries {
             let key = keyspace.key(&entry.key);
@@ -344,7 +345,7 @@ impl<'l> Loader<'l> {
         for (Entry { key, value, expires_at }, (slot, hash)) in entries.into_iter().zip(places) {
             let key = Key { bytes: &key, slot, hash };
             if held.as_ref().is_none_or(|(held, _)| *held != slot) {
-                // Before the next one is waited for.
+                // Release the lock before waiting for the next one.
                 *held = None;
             }
             let (_, locked) =
@@ -356,7 +357,7 @@ impl<'l> Loader<'l> {
     }
 }
 
-/// Gives a part to whoever has room; gives it back if nobody has.
+/// Sends a chunk to a helper with queue capacity. Returns it if there is none.
 fn hand_out(helpers: &[Helper], turn: &mut usize, part: (DbIndex, Entries)) -> Option<Entries> {
     let mut part = part;
     for _ in helpers {
@@ -369,7 +370,7 @@ fn hand_out(helpers: &[Helper], turn: &mut usize, part: (DbIndex, Entries)) -> O
     Some(part.1)
 }
 
-/// Where the data set stands in a replication stream, if it says so whole.
+/// Parses the replication position from the auxiliary fields, if complete.
 fn stream_of(more: &BTreeMap<String, String>) -> Option<StreamAux> {
     let id: ReplId = more.get("repl-id")?.parse().ok()?;
     let offset = ReplOffset(more.get("repl-offset")?.parse().ok()?);
@@ -388,7 +389,7 @@ impl Counts {
         match module {
             None => tracing::info!("skipping empty key: {key}"),
             Some(module) => {
-                tracing::warn!("skipping {key}: its value is of the type {module} of a module");
+                tracing::warn!("skipping {key}: its value has module type {module}");
             }
         }
     }
@@ -400,7 +401,7 @@ impl Counts {
         }
         let of_modules = self.of_modules.load(Ordering::Relaxed);
         if of_modules > 0 {
-            tracing::warn!("{of_modules} times data were passed over that only modules can read");
+            tracing::warn!("module data records skipped: {of_modules}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Loading what is on disk when the node starts: clients are told `LOADING` meanwhile.
+//! Loads persisted data at startup. Clients get `LOADING` errors in the meantime.
 
 use std::fs;
 use std::future::Future;
@@ -23,42 +23,42 @@ use crate::persistence::load::{self, About, Counts, Due, LoadError};
 use crate::platform::clock;
 use crate::{persistence::saves, persistence::snapshot};
 
-/// Between two lines of progress in the log.
+/// Interval between progress log lines.
 const REPORT: Duration = Duration::from_secs(2);
 
-/// What is being loaded, or was last.
+/// The current or most recent load.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     active: AtomicBool,
     now: ArcSwap<CurrentLoad>,
 }
 
-/// One loading.
+/// The state of one load.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentLoad {
-    /// When it was begun, in milliseconds of the calendar.
+    /// The start time, in Unix milliseconds.
     pub(crate) begun_ms: i64,
-    /// How much there is to read.
+    /// Total bytes to read.
     pub(crate) bytes_total: u64,
-    /// How far it is.
+    /// Progress counters.
     pub(crate) counts: Counts,
 }
 
 impl CurrentLoad {
-    /// How much of it is read, of 1.
+    /// The fraction read, from 0 to 1.
     pub(crate) fn share(&self) -> f64 {
         let bytes = self.counts.bytes.load(Ordering::Relaxed);
         (bytes as f64 / self.bytes_total.max(1) as f64).min(1.0)
     }
 
-    /// How many seconds it will still take, if it goes on like this.
+    /// Estimated seconds remaining at the average rate so far.
     pub(crate) fn seconds_left(&self) -> u64 {
         let elapsed = (clock::unix_now().0 - self.begun_ms).max(0) as f64 / 1000.0;
         let share = self.share();
         if share == 0.0 { 0 } else { (elapsed * (1.0 - share) / share) as u64 }
     }
 
-    /// Waits for a part of the loading, and says in the log now and then how far it is.
+    /// Awaits one step of the load, logging progress periodically.
     pub(crate) async fn reported<F: Future>(&self, part: F) -> F::Output {
         let mut part = std::pin::pin!(part);
         let mut ticks = tokio::time::interval(REPORT);
@@ -76,18 +76,18 @@ impl CurrentLoad {
 }
 
 impl Loading {
-    /// Whether clients are told to wait.
+    /// Whether a load is in progress.
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// What is being loaded, or was last.
+    /// The current or most recent load.
     pub(crate) fn now(&self) -> Arc<CurrentLoad> {
         self.now.load_full()
     }
 
-    /// From now on clients are told to wait, until [`Loading::end`].
+    /// Starts a load. Clients get `LOADING` until [`Loading::end`].
     pub(crate) fn begin(&self, bytes_total: u64) -> Arc<CurrentLoad> {
         let begun_ms = clock::unix_now().0;
         let now = Arc::new(CurrentLoad { begun_ms, bytes_total, counts: Counts::default() });
@@ -104,16 +104,15 @@ impl Loading {
 
 /// A file that was loaded.
 pub(crate) struct Loaded {
-    /// What it says beside its keys.
+    /// The RDB's metadata.
     pub(crate) about: About,
-    /// The file, where reading has stopped…
+    /// The file, positioned where reading stopped.
     pub(crate) file: Box<dyn FileSource>,
-    /// …and what was read of it beyond the data set.
+    /// Bytes already read past the end of the RDB.
     pub(crate) rest: Vec<u8>,
 }
 
-/// Loads the data set at the beginning of a file into the keyspace, on all cores. [`Loading::begin`] was
-/// called for `now`.
+/// Loads the RDB at the start of a file, using all cores. `current` comes from [`Loading::begin`].
 pub(crate) async fn load_rdb(
     node: &Arc<Node>,
     file: Box<dyn FileSource>,
@@ -127,7 +126,7 @@ pub(crate) async fn load_rdb(
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let into = (loading.keyspace, &*live);
         let outcome = load::load(file, into, (due, threads), &counting.counts);
-        // Nobody waits any more when the process is told to end.
+        // The receiver is gone if the process is shutting down.
         let _unwanted = sender.send(outcome);
     });
     spawned.map_err(|_| LoadError::Gone)?;
@@ -139,7 +138,7 @@ pub(crate) async fn load_rdb(
     Ok(Loaded { about, file, rest })
 }
 
-/// Has the functions of a data set take the place of those that there are, and keeps its scripts.
+/// Replaces the function libraries with the loaded ones, and caches the loaded scripts.
 async fn keep_functions(
     node: &Arc<Node>,
     texts: Vec<Vec<u8>>,
@@ -150,17 +149,17 @@ async fn keep_functions(
         script::keep_texts(&worker, &scripts);
         let functions = Functions::of_data_set(&worker, &texts).map_err(LoadError::Function);
         let kept = functions.map(|them| worker.node.scripts.take_loaded(Arc::new(them)));
-        // Nobody waits any more when the process is told to end.
+        // The receiver is gone if the process is shutting down.
         let _unwanted = sender.send(kept);
     });
     receiver.await.map_err(|_| LoadError::Gone)?
 }
 
-/// Loads what the node kept when it ran last, if it did.
+/// Loads the AOF or snapshot of the previous run, if any.
 ///
 /// # Errors
-/// When there is something that cannot be read. The node must not start then: its next snapshot would
-/// take the place of what somebody may still repair.
+/// If a file cannot be read. The node must not start: its next snapshot would overwrite data that
+/// may be repairable.
 pub(crate) async fn load_kept(node: &Arc<Node>) -> anyhow::Result<()> {
     remove_remains(node);
     if node.live.load().settings.appendonly {
@@ -169,19 +168,18 @@ pub(crate) async fn load_kept(node: &Arc<Node>) -> anyhow::Result<()> {
     load_snapshot(node).await
 }
 
-/// Removes what earlier runs have begun to write and a crash has ended: each crash would leave one more such file, as
-/// long as the data set.
+/// Removes temporary files left by crashes. Each can be as large as the data set.
 fn remove_remains(node: &Node) {
     let settings = node.live.load().settings.clone();
     let snapshots = saves::file_of(&settings)
         .and_then(|(folder, _)| snapshot::remove_remains(&folder, settings.port));
     let log = if settings.appendonly { aof::remove_remains(&settings) } else { Ok(()) };
-    // The settings and the users are replaced as a whole, too.
+    // The config and ACL files are also written through temporary files.
     let others = [&node.config_file, &settings.aclfile];
     let others = others.into_iter().filter(|file| !file.is_empty());
     let others = others.map(|file| slotward_system::remove_remains(Path::new(file)));
     for error in [snapshots, log].into_iter().chain(others).filter_map(Result::err) {
-        tracing::warn!("cannot remove what is left of files that were not finished: {error}");
+        tracing::warn!("cannot remove leftover temporary files: {error}");
     }
 }
 
@@ -200,7 +198,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         opened => opened.map_err(|error| fatal(&error))?,
     };
     let now = node.loading.begin(file.len().map_err(|error| fatal(&error))?);
-    // As a master the node removes what is over; a replica waits for its master to do so.
+    // A master deletes expired keys; a replica waits for its master to do so.
     let managed = node.role.load().is_managed();
     let due = if managed || settings.replicaof.is_some() { Due::Keep } else { Due::Drop };
     let loaded = load_rdb(node, file, due, &now).await.map_err(|error| {
@@ -215,7 +213,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         node.replication.came_back(stream, is_master);
         node.replication.set_history(snapshot::history_of(&loaded.about.more));
         if is_master {
-            // Replicas that go on from there have these keys, and hear of their end from the log.
+            // Replicas that partially resync still hold these keys, so propagate their expiry.
             now.counts.expired.fetch_add(remove_due(node), Ordering::Relaxed);
         }
     }
@@ -230,8 +228,8 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Something in a file was passed over, which the next file of its name will not have: keeps this one under
-/// another name, too.
+/// Keeps a backup of a file whose module data was skipped, since the next save would lose that
+/// data.
 ///
 /// # Errors
 /// When that fails. The node must not start then.
@@ -257,10 +255,10 @@ pub(crate) fn keep_original(folder: &Path, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keys that are looked at before those that are gone are told to others.
+/// Keys examined between propagations of expired keys.
 const KEYS_AT_ONCE: usize = 4096;
 
-/// Removes the keys whose time has come; gives how many. Nobody is served yet.
+/// Deletes expired keys and returns their count. Runs before clients are served.
 fn remove_due(node: &Node) -> u64 {
     let (live, now) = (node.live.load(), clock::unix_now());
     let mut removed = 0;

@@ -1,4 +1,4 @@
-//! What reaches the disk and comes back from it: snapshots and the append-only file.
+//! Persistence: writing and loading snapshots and the AOF.
 
 pub(crate) mod aof;
 pub(crate) mod load;

@@ -21,7 +21,7 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::services::rollback;
 
-/// Takes commands for a rollback file.
+/// Writes commands to a rollback file.
 pub(crate) struct Commands {
     file: BufWriter<Replacement>,
     db: Option<u16>,
@@ -29,12 +29,14 @@ pub(crate) struct Commands {
     moves: MoveFilter,
 }
 
-/// Recognises what slot moves have written. Replayed, it would overwrite or delete the keys of the slot's owner.
+/// Recognises writes made by slot moves. Replaying them would overwrite or delete keys on the
+/// slot's owner.
 struct MoveFilter {
     node: Arc<Node>,
     /// The slots that the shard owned or imported when its epoch ended. Their owner has all writes to the others.
     own: SlotRanges,
-    /// Those that were leaving, or have left since. A removal there may only mean that the key has moved.
+    /// Slots that were migrating or have moved since. A deletion there may only mean that the key
+    /// moved.
     leaving: SlotRanges,
 }
 
@@ -107,7 +109,8 @@ impl Commands {
     }
 }
 
-/// The folder and the name for a new file. None if files are turned off, or an earlier attempt has written this one.
+/// Returns the directory and name for a new file, or `None` if rollback files are disabled or an
+/// earlier attempt wrote it.
 fn prepare(node: &Node, reason: &str, what: &str) -> io::Result<Option<(Arc<dyn Disk>, String)>> {
     let settings = node.live.load().settings.clone();
     if !settings.rollback_files {
@@ -142,7 +145,8 @@ fn report(node: &Node, name: &str, content: &str) {
     }
 }
 
-/// Writes the commands that `source` adds; `what` names them. False, without a file, if `source` does not have them all.
+/// Writes the commands that `source` adds, with `label` in the file name. Returns `false` and
+/// writes no file if `source` is incomplete.
 pub(crate) async fn save_commands(
     node: &Arc<Node>,
     what: &str,
@@ -167,7 +171,7 @@ pub(crate) async fn save_commands(
 
 const CANNOT: &str = "cannot write a rollback file, so the data are kept (free disk space, or set rollback-files no)";
 
-/// Writes the whole data set; `what` names it.
+/// Writes the whole data set, with `label` in the file name.
 pub(crate) async fn save_data_set(node: &Arc<Node>, what: &str) -> anyhow::Result<()> {
     save_keys(node, ("diverged", what), None, "of a data set that the master's replaces").await
 }

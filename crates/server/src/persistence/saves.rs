@@ -1,4 +1,4 @@
-//! The snapshot file: when it is written, and how that went.
+//! Scheduling and status of RDB saves.
 
 use std::io;
 use std::path::Path;
@@ -18,58 +18,57 @@ use crate::persistence::snapshot::{self, Progress, SaveError, Saving, Target};
 use crate::platform::clock;
 use crate::services::pause::Paused;
 
-/// Seconds after a failure before the save points have another try.
+/// Seconds after a failure before save points trigger again.
 const RETRY_S: i64 = 5;
-/// Between two looks whether a stopped save has ended.
+/// Poll interval while waiting for a cancelled save to exit.
 const STOP_WAIT: Duration = Duration::from_millis(10);
-/// The same for an empty file, for which somebody waits with every `FLUSHALL`.
+/// Poll interval while `FLUSHALL` waits for the empty snapshot.
 const EMPTY_WAIT: Duration = Duration::from_millis(1);
-/// Between two measurements of the free disk space.
+/// Interval between measurements of free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
 const STOPPING: &str = "ERR the node is stopping";
 
-/// What is known of saves.
+/// The node's save state.
 #[derive(Debug)]
 pub(crate) struct Saves {
     state: Mutex<State>,
-    /// Whether the last one failed.
+    /// Whether the last save failed.
     failed: AtomicBool,
-    /// Whether the file is being made empty after all data were removed.
+    /// Whether an empty snapshot is being written after `FLUSHALL`.
     emptying: AtomicBool,
 }
 
-/// What `INFO` tells.
+/// The save status reported by `INFO`.
 #[derive(Debug, Clone)]
 pub(crate) struct State {
-    /// The one that is under way.
+    /// The save in progress.
     pub(crate) running: Option<Begun>,
-    /// When the last one succeeded, in seconds of the calendar; before the first, when the node
-    /// started.
+    /// Unix time in seconds of the last successful save, or of startup if there was none.
     pub(crate) last_save_s: i64,
-    /// When the last one was begun.
+    /// Start time of the last attempt.
     last_try_s: i64,
-    /// How long the last one took; below zero if there was none.
+    /// Duration of the last save; negative if there was none.
     pub(crate) last_took_s: i64,
-    /// How many succeeded.
+    /// Number of successful saves.
     pub(crate) count: u64,
-    /// How many changes of the node's life the file holds.
+    /// The node's change count as of the saved snapshot.
     saved_changes: u64,
-    /// Bytes encoded ahead of the last one's walk.
+    /// Bytes encoded ahead of the walk during the last save.
     pub(crate) last_ahead_bytes: u64,
-    /// Free space in the node's folder at the last measurement.
+    /// Free space in the data directory at the last measurement.
     pub(crate) disk_free_bytes: Option<u64>,
 }
 
-/// A save that is under way.
+/// A save in progress.
 #[derive(Debug, Clone)]
 pub(crate) struct Begun {
-    /// When it was begun, in seconds of the calendar.
+    /// The start time, in Unix seconds.
     pub(crate) at_s: i64,
-    /// How far it is.
+    /// Progress counters.
     pub(crate) progress: Arc<Progress>,
 }
 
-/// Why a save was not begun.
+/// The reason a save could not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("ERR Background save already in progress")]
@@ -103,14 +102,15 @@ fn now_s() -> i64 {
 }
 
 impl Saves {
-    /// Waits until the file is empty after all data were removed: a crash after the answer brings nothing back.
+    /// Waits for the empty snapshot after `FLUSHALL`, so that a crash after the reply restores no
+    /// data.
     pub(crate) async fn until_emptied(&self) {
         while self.emptying.load(Ordering::Acquire) {
             tokio::time::sleep(EMPTY_WAIT).await;
         }
     }
 
-    /// What is known at the moment.
+    /// The current status.
     pub(crate) fn state(&self) -> State {
         self.state.lock().clone()
     }
@@ -120,30 +120,30 @@ impl Saves {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Whether changes are to be refused, since they could not be kept.
+    /// Whether writes are refused because the last save failed.
     #[inline]
     pub(crate) fn refuses_writes(&self, settings: &Settings) -> bool {
         self.has_failed() && settings.stop_writes_on_bgsave_error && !settings.save.is_empty()
     }
 
-    /// Changes that the file does not hold, of so many in the node's life.
+    /// The number of unsaved changes, given the node's total change count.
     pub(crate) fn unsaved(&self, changes: u64) -> u64 {
         changes.saturating_sub(self.state.lock().saved_changes)
     }
 
-    /// Ends the save that is under way, if one is, without a result.
+    /// Cancels the save in progress, if any.
     pub(crate) fn stop(&self) {
         if let Some(running) = &self.state.lock().running {
             running.progress.stop();
         }
     }
 
-    /// The file holds so many changes of the node's life.
+    /// Records the change count that has been persisted.
     pub(crate) fn on_kept(&self, changes: u64) {
         self.state.lock().saved_changes = changes;
     }
 
-    /// Makes sure that there is only one at a time.
+    /// Registers a new save. Only one may run at a time.
     fn reserve(&self) -> Result<Arc<Progress>, Refused> {
         let mut state = self.state.lock();
         if state.running.is_some() {
@@ -172,7 +172,7 @@ impl Saves {
         }
     }
 
-    /// The save point that is due, with so many changes in the node's life.
+    /// The save point that is due, given the node's total change count.
     fn due(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
         let unsaved = self.unsaved(changes);
         let state = self.state.lock();
@@ -183,19 +183,18 @@ impl Saves {
     }
 }
 
-/// The first point that so many changes in so many seconds reach.
+/// The first save point reached by `changes` and `seconds`.
 fn due(points: &[SavePoint], changes: u64, seconds: i64) -> Option<SavePoint> {
     let reached = |point: &&SavePoint| changes >= point.changes && seconds > point.seconds as i64;
     points.iter().find(reached).copied()
 }
 
-/// The folder and the name of the snapshot file, to which a symbolic link may lead.
+/// The directory and name of the snapshot file, after resolving symbolic links.
 pub(crate) fn file_of(settings: &Settings) -> io::Result<(Folder, String)> {
     Folder::of(&Path::new(&settings.dir).join(&settings.dbfilename))
 }
 
-/// Begins to write the snapshot file; what is in it is the state of a moment before this returns.
-/// What becomes of it can be waited for.
+/// Starts a save of the state at some instant during this call. Returns a receiver for the result.
 pub(crate) async fn begin(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, Refused> {
@@ -210,7 +209,7 @@ pub(crate) async fn begin(
     })?;
     let (tell, ended) = oneshot::channel();
     let saved = node.clone();
-    // Apart from who asked: that may be a client that goes.
+    // Use a separate task, since the requesting client may disconnect.
     node.spawn_on_applier(move |_| async move {
         let outcome = finish(&saved, saving).await;
         let _unwanted = tell.send(outcome);
@@ -218,7 +217,8 @@ pub(crate) async fn begin(
     Ok(ended)
 }
 
-/// Like [`begin`]; does not show that removing all data goes on in the background.
+/// Like [`begin`], but first waits for the background save of a `FLUSHALL`, which clients should
+/// not see.
 pub(crate) async fn begin_for_client(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, Refused> {
@@ -242,7 +242,7 @@ async fn finish(node: &Node, saving: Saving<u64>) -> Result<(), String> {
             node.saves.on_ended(Err(&error));
             tracing::error!(
                 event = "disk-failed",
-                advice = "make room in the folder of the setting dir, then send BGSAVE",
+                advice = "free space in the data directory (setting dir), then send BGSAVE",
                 "the data set was not saved: {error}"
             );
             Err(format!("ERR {error}"))
@@ -250,16 +250,16 @@ async fn finish(node: &Node, saving: Saving<u64>) -> Result<(), String> {
     }
 }
 
-/// Writes the snapshot file and waits until it is there.
+/// Saves a snapshot and waits for it to complete.
 ///
 /// # Errors
-/// Why there is no new one.
+/// The error reply if the save failed.
 pub(crate) async fn save(node: &Arc<Node>) -> Result<(), String> {
     let ended = begin_for_client(node).await.map_err(|refused| refused.to_string())?;
     ended.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
-/// Begins a save if a save point is due. Called now and then.
+/// Starts a save if a save point is due. Called periodically.
 pub(crate) fn tick(node: &Arc<Node>) {
     let live = node.live.load();
     if live.settings.save.is_empty() || node.loading.is_active() {
@@ -269,13 +269,13 @@ pub(crate) fn tick(node: &Arc<Node>) {
         tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
         let node = node.clone();
         node.clone().spawn_on_applier(move |_| async move {
-            // What stands in its way has been said, or goes on.
+            // On failure, the error was logged or another save is running.
             let _later = begin(&node).await;
         });
     }
 }
 
-/// Measures the free space in the node's folder, as long as the node runs. A slow disk does not block the worker.
+/// Periodically measures free space in the data directory. A slow disk does not block the worker.
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     loop {
         let dir = node.live.load().settings.dir.clone();
@@ -288,8 +288,8 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
     }
 }
 
-/// All data were removed: a save under way is of no use any more. Where save points are set, the file
-/// is made empty, too, as Redis does it: or a restart would bring everything back.
+/// Cancels any running save after `FLUSHALL`. If save points are configured, also writes an empty
+/// snapshot, as Redis does, so that a restart does not restore the data.
 pub(crate) fn on_flush_all(node: &Arc<Node>) {
     node.saves.stop();
     if node.live.load().settings.save.is_empty() {
@@ -301,14 +301,14 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
     let node = node.clone();
     node.clone().spawn_on_applier(move |_| async move {
         if save_after_others(&node).await.is_err() {
-            // The next save point has another try.
+            // Retry at the next save point.
             node.saves.on_kept(0);
         }
         node.saves.emptying.store(false, Ordering::Release);
     });
 }
 
-/// Like [`save`]; one that is under way is waited for.
+/// Like [`save`], but waits for a running save first.
 async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
     let ended = loop {
         match begin(node).await {
@@ -319,28 +319,28 @@ async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
     ended.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
-/// Saves the data before the process ends, if that is wanted; false if it must not end yet. Nothing is
-/// executed any more from here on, unless it fails.
+/// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
+/// execution stays paused unless the save fails.
 pub(crate) async fn save_at_the_end(node: &Arc<Node>, wish: Wish) -> bool {
     node.saves.stop();
     if !wish.save.unwrap_or(!node.live.load().settings.save.is_empty()) {
         return true;
     }
-    // What is answered from here on would not be in the file.
+    // Writes acknowledged from here on would be missing from the file.
     node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
     node.replies_written().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let had_failed = node.saves.has_failed();
     match save_after_others(node).await {
         Ok(()) => true,
-        // Why has been said.
+        // The error has been logged.
         Err(_) if wish.force => {
             tracing::warn!("Error trying to save the DB, exiting anyway.");
             true
         }
         Err(_) => {
             tracing::warn!("Error trying to save the DB, can't exit.");
-            // Who asked for the end has been told; the others go on as before.
+            // Only the client that requested the shutdown sees the error.
             node.saves.failed.store(had_failed, Ordering::Relaxed);
             node.pause.let_go();
             false

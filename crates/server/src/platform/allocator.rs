@@ -1,4 +1,4 @@
-//! The allocator of the process: slabs for what is small, jemalloc for the rest and for the slabs' pages.
+//! The global allocator: slabs for small allocations, jemalloc for the rest and for slab pages.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -7,11 +7,13 @@ use std::ptr::{self, NonNull};
 use slotward_slab::Class;
 use tikv_jemallocator::Jemalloc;
 
-/// The allocator of the process. Its functions are compiled here: the crate that names it is less optimised.
+/// The global allocator. Its functions are compiled here because the crate that installs it is less
+/// optimised.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator;
 
-// SAFETY: the layout alone says whether memory is a slab's or jemalloc's, and callers name the same one in all calls.
+// SAFETY: the layout alone determines whether a slab or jemalloc owns the memory, and callers pass
+// the same layout in every call.
 unsafe impl GlobalAlloc for Allocator {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -82,7 +84,7 @@ mod tests {
                 // SAFETY: the size is not zero; each pointer is freed once, with its layout.
                 let pointer = unsafe { Allocator.alloc_zeroed(layout) };
                 assert!(pointer.addr().is_multiple_of(align), "{size} bytes, alignment {align}");
-                // SAFETY: allocated just now, with so many bytes.
+                // SAFETY: just allocated with this size.
                 let bytes = unsafe { std::slice::from_raw_parts_mut(pointer, size) };
                 assert!(bytes.iter().all(|byte| *byte == 0));
                 bytes.fill(size as u8);

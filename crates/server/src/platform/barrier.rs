@@ -1,17 +1,18 @@
-//! The worker barrier: one instant in which no command is being executed.
+//! The worker barrier: runs an action while no command is executing.
 //!
-//! Whoever executes commands (a worker, a replica's applier, a snapshot walker) is a
-//! [`Participant`] and holds an [`Inside`] while it does. An action that needs the whole keyspace
-//! raises a flag; participants look at it between commands and stay outside while it is up; when
-//! nobody is inside, the action runs. If somebody stays inside for longer than a millisecond (a
-//! long command), the flag is taken down and raised again later: the action waits, not the clients.
+//! Every thread that executes commands (a worker, a replica's applier, a snapshot walker) is a
+//! [`Participant`] and holds a [`BarrierGuard`] while it does; it is then "inside". An action that
+//! needs the whole keyspace raises a flag. Participants check it between commands and stay outside
+//! while it is up, and the action runs once all have left. If one stays inside for over a
+//! millisecond (a slow command), the flag is lowered and raised again later: the action waits, not
+//! the clients.
 //!
-//! **Invariants:** while an action runs, no [`Inside`] exists; its effects are seen by everyone who
-//! enters afterwards. A slot is held only by somebody inside, or behind [`Barrier::several`]: an
-//! action may take any slot without waiting for anybody who waits for the action.
+//! **Invariants:** while an action runs, no [`BarrierGuard`] exists; its effects are visible to
+//! every participant that enters afterwards. A slot is locked only from inside or under
+//! [`Barrier::multi_slot_lock`], so an action can lock any slot without deadlock.
 //!
-//! A script that stands still in the middle stays inside while its worker does other things: it has a
-//! seat of its own, and actions do not even try until it has left.
+//! A suspended script stays inside while its worker does other work. It has its own barrier flag,
+//! and actions are not attempted until it has left.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 
-/// How long participants may be kept outside before an action gives way.
+/// Maximum time an attempt waits for participants before it backs off.
 const WINDOW: Duration = Duration::from_millis(1);
 
 /// One flag per cache line: a participant writes its own with every batch.
@@ -34,12 +35,12 @@ struct Seat {
 pub(crate) struct Barrier {
     raised: AtomicBool,
     seats: RwLock<Vec<Arc<Seat>>>,
-    /// Held, shared, by operations that hold one slot while they wait for another; exclusively by
-    /// an action: it finds no slot held by somebody who is not inside.
+    /// Held shared by operations that hold one slot while waiting for another, and exclusively by
+    /// an action, so that it finds no slot locked from outside the barrier.
     several: Arc<tokio::sync::RwLock<()>>,
-    /// How many stay inside for longer.
+    /// Number of live [`LongBarrierGuard`]s.
     staying: AtomicUsize,
-    /// How many actions wait for their moment.
+    /// Number of pending actions.
     wanted: AtomicUsize,
     gate: Mutex<()>,
     lowered: Condvar,
@@ -61,7 +62,7 @@ impl Drop for Wanted<'_> {
     }
 }
 
-/// Somebody who executes commands; one per thread.
+/// A thread's registration with the barrier.
 #[derive(Debug)]
 pub(crate) struct Participant {
     barrier: Arc<Barrier>,
@@ -75,20 +76,20 @@ pub(crate) struct Inside<'p> {
 }
 
 impl Barrier {
-    /// A seat for one more participant.
+    /// Registers a new participant.
     pub(crate) fn participant(self: &Arc<Self>) -> Participant {
         let seat = Arc::new(Seat::default());
         self.seats.write().push(seat.clone());
         Participant { barrier: self.clone(), seat }
     }
 
-    /// Runs `action` at a moment at which nobody executes commands. The caller must not be inside.
+    /// Runs `action` while no command is executing. The caller must not be inside.
     pub(crate) async fn run<R>(&self, action: impl FnOnce() -> R) -> R {
         let mut action = Some(action);
         self.run_when(|| action.take().map(|action| action())).await
     }
 
-    /// The same if that moment is now. `None` if it would have to be waited for; nothing is done then.
+    /// Like [`Barrier::run`], but tries only once. Returns `None` if the action did not run.
     pub(crate) fn run_now<R>(&self, action: impl FnOnce() -> R) -> Option<R> {
         let _wanted = Wanted::new(&self.wanted);
         let _nobody_holds_a_slot = self.several.try_write().ok()?;
@@ -99,8 +100,7 @@ impl Barrier {
         self.attempt(&mut || action.take().map(|action| action()))
     }
 
-    /// Like [`Barrier::run`], with an action that may find that the moment does not suit (`None`)
-    /// and is then tried again later.
+    /// Like [`Barrier::run`], but the action may return `None` to be retried later.
     pub(crate) async fn run_when<R>(&self, mut action: impl FnMut() -> Option<R>) -> R {
         let _wanted = Wanted::new(&self.wanted);
         loop {
@@ -112,19 +112,19 @@ impl Barrier {
                 // Participants get at least as much time as the attempt took from them.
                 tokio::time::sleep(WINDOW).await;
             }
-            // That may take long. Operations on several slots go on meanwhile.
+            // A suspended script may take long. Let multi-slot operations proceed meanwhile.
             drop(nobody_holds_a_slot);
             tokio::time::sleep(WINDOW).await;
         }
     }
 
-    /// Whether an action waits for its moment: who could stay inside for long had better hurry.
+    /// Whether an action is pending, so long-running participants should leave soon.
     #[inline]
     pub(crate) fn is_wanted(&self) -> bool {
         self.wanted.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether somebody stays inside for longer: a script that stands still in the middle.
+    /// Whether a suspended script holds a [`LongBarrierGuard`].
     pub(crate) fn has_long_stays(&self) -> bool {
         self.staying.load(Ordering::Relaxed) > 0
     }
@@ -134,22 +134,23 @@ impl Barrier {
         self.raised.load(Ordering::SeqCst)
     }
 
-    /// To be passed by an operation on several slots, and held as long as it holds them. Whoever
-    /// holds a single slot is inside for all that time and does not need it. Only `execution::locking` does.
+    /// The multi-slot lock, held by a multi-slot operation for as long as it holds its slots. A
+    /// single-slot operation stays inside throughout and does not need it. Used only by
+    /// `execution::locking`.
     pub(crate) fn several(&self) -> &Arc<tokio::sync::RwLock<()>> {
         &self.several
     }
 
     fn attempt<R>(&self, action: &mut impl FnMut() -> Option<R>) -> Option<R> {
-        // Held to the end, so that nobody joins and enters in between unseen.
+        // Held throughout, so that no participant can register and enter unnoticed.
         let seats = self.seats.read();
-        // SeqCst here and in `Participant::enter`: of "flag up, then look inside" and "go inside,
-        // then look at the flag", at least one side sees the other.
+        // SeqCst here and in `Participant::enter`: each side stores its flag and then loads the
+        // other's, so at least one sees the other.
         self.raised.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + WINDOW;
         let are_empty = || seats.iter().all(|seat| seat.empties_before(deadline));
-        // Once more: somebody may have taken another seat before leaving the first, and then none was
-        // left to be taken.
+        // Check twice: a thread may have set a second flag before clearing its first. After the
+        // first pass it cannot set another.
         let result = if are_empty() && are_empty() { action() } else { None };
         self.raised.store(false, Ordering::SeqCst);
         drop(self.gate.lock());
@@ -191,7 +192,8 @@ impl Seat {
 }
 
 impl Participant {
-    /// Goes inside; waits (at most for one window, usually not at all) while an action runs.
+    /// Enters the barrier, blocking while an action runs (for at most one window, usually not at
+    /// all).
     ///
     /// # Panics
     /// When this participant is inside already.
@@ -209,12 +211,13 @@ impl Participant {
     }
 }
 
-/// Proof that no whole-keyspace action runs while it exists, for longer than a worker is inside.
+/// Like [`BarrierGuard`], but may outlive the worker's own guard.
 #[derive(Debug)]
 pub(crate) struct Stay(Participant);
 
 impl Barrier {
-    /// Takes a seat for somebody who is inside by another one, and may leave that one afterwards.
+    /// Takes a separate flag for a caller that is already inside, which may then drop its first
+    /// guard.
     pub(crate) fn stay(self: &Arc<Self>) -> Stay {
         let participant = self.participant();
         self.staying.fetch_add(1, Ordering::Relaxed);
@@ -237,7 +240,7 @@ impl Drop for Participant {
 }
 
 impl Inside<'_> {
-    /// Whether an action waits until nobody is inside. To be asked between commands.
+    /// Whether an action is waiting for participants to leave. Check between commands.
     #[inline]
     pub(crate) fn is_to_give_way(&self) -> bool {
         self.participant.barrier.raised.load(Ordering::Relaxed)
@@ -264,7 +267,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::AtomicU64;
 
-    /// Two counters that every participant raises together, without any lock between the two.
+    /// Two counters that every participant increments together, without a lock.
     #[derive(Default)]
     struct Pair {
         first: AtomicU64,

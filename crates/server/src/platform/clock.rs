@@ -1,4 +1,4 @@
-//! The clocks of the process: calendar, steady (also in suspend), and a cheap tick counter.
+//! Clocks: wall clock, monotonic clock (including suspend), and a cheap tick counter.
 #![allow(unsafe_code)]
 
 use std::sync::OnceLock;
@@ -6,12 +6,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use slotward_types::{Millis, UnixMillis};
 
-/// The calendar's time.
+/// Wall-clock time.
 pub(crate) fn unix_now() -> UnixMillis {
     UnixMillis(unix_micros() / 1000)
 }
 
-/// The calendar's time in microseconds.
+/// Wall-clock time in microseconds.
 pub(crate) fn unix_micros() -> i64 {
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_micros()).unwrap_or(i64::MAX),
@@ -19,7 +19,7 @@ pub(crate) fn unix_micros() -> i64 {
     }
 }
 
-/// The steady clock of leases, which also runs while the machine is suspended.
+/// The monotonic clock for leases, which keeps running while the machine is suspended.
 pub(crate) fn boot_now() -> Millis {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the pointer is to a live, writable timespec of this frame.
@@ -28,18 +28,18 @@ pub(crate) fn boot_now() -> Millis {
     Millis(time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000)
 }
 
-/// How long this thread has had a processor.
+/// CPU time used by this thread.
 pub(crate) fn thread_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// A reading of the processor's tick counter; only differences mean something.
+/// A reading of the CPU's tick counter; only differences are meaningful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ticks(u64);
 
 impl Ticks {
-    /// The counter now.
+    /// Reads the counter.
     #[inline]
     pub(crate) fn now() -> Ticks {
         #[cfg(target_arch = "x86_64")]
@@ -50,7 +50,7 @@ impl Ticks {
         Ticks(ticks)
     }
 
-    /// How many ticks have passed since an earlier reading; zero if the counter went back.
+    /// Ticks elapsed since `earlier`; zero if the counter went backwards.
     #[inline]
     pub(crate) fn since(self, earlier: Ticks) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -65,12 +65,12 @@ fn origin() -> &'static (Ticks, Instant) {
     return ORIGIN.get_or_init(|| (Ticks(0), Instant::now()));
 }
 
-/// Begins to measure how long a tick is; the longer ago, the better the measure.
+/// Starts calibrating the tick rate. Accuracy improves with elapsed time.
 pub(crate) fn start() {
     origin();
 }
 
-/// How many ticks pass in a microsecond.
+/// The tick rate per microsecond.
 pub(crate) fn ticks_per_micro() -> f64 {
     static MEASURED: OnceLock<f64> = OnceLock::new();
     if let Some(rate) = MEASURED.get() {
@@ -83,7 +83,7 @@ pub(crate) fn ticks_per_micro() -> f64 {
         elapsed = instant.elapsed();
     }
     let rate = Ticks::now().since(*ticks) as f64 / (elapsed.as_nanos() as f64 / 1000.0);
-    // Settled once enough time has passed to make it exact.
+    // Cache the rate once the interval is long enough to be accurate.
     if elapsed > Duration::from_millis(100) {
         return *MEASURED.get_or_init(|| rate.max(1e-6));
     }
@@ -95,16 +95,16 @@ pub(crate) fn ticks_to_micros(ticks: u64) -> u64 {
     (ticks as f64 / ticks_per_micro()) as u64
 }
 
-/// Processor time the process has used, in seconds.
+/// CPU time in seconds.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CpuSeconds {
-    /// In our own code.
+    /// User time.
     pub(crate) user: f64,
-    /// In the kernel, on our behalf.
+    /// System time.
     pub(crate) system: f64,
 }
 
-/// How much processor time the process has used.
+/// CPU time used by the process.
 pub(crate) fn cpu_seconds() -> CpuSeconds {
     // SAFETY: a zeroed rusage is a valid one, and the pointer is to a live one of this frame.
     let usage = unsafe {
@@ -118,14 +118,14 @@ pub(crate) fn cpu_seconds() -> CpuSeconds {
     CpuSeconds { user: seconds(usage.ru_utime), system: seconds(usage.ru_stime) }
 }
 
-/// Processor time that a thread of this process has used, as exact as the system counts it; 0 if there is none of
-/// this number.
+/// CPU time used by a thread of this process, at the kernel's tick resolution; 0 if there is no
+/// such thread.
 pub(crate) fn thread_seconds(thread: i32) -> CpuSeconds {
-    // SAFETY: it asks the system for a number and has no memory effects.
+    // SAFETY: `sysconf` takes no pointers and has no memory effects.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64;
     let stat =
         std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
-    // The name, in brackets, may hold anything; user time is the twelfth word behind it.
+    // The name in parentheses may contain anything; user time is the twelfth field after it.
     let words = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
     let mut seconds = words.map(|ticks| ticks.parse::<u64>().unwrap_or(0) as f64 / per_second);
     let (user, system) = (seconds.next().unwrap_or(0.0), seconds.next().unwrap_or(0.0));

@@ -1,14 +1,15 @@
-//! How many clients the system's limit of open files permits.
+//! Fits `maxclients` to the open file limit.
 
 use slotward_config::{BadValue, Config, Settings};
 
-/// Descriptors that the process needs beside those of its clients: files, links to other nodes, what comes in over the
-/// Unix socket beyond `maxclients`…
+/// File descriptors reserved for files, links to other nodes, and Unix socket connections beyond
+/// `maxclients`.
 const OF_OUR_OWN: u64 = 96;
-/// …and for each worker.
+/// File descriptors reserved per worker.
 const OF_A_WORKER: u64 = 4;
 
-/// Has the system permit as many clients as these settings want, as far as it does. Gives how many there may be.
+/// Raises the open file limit for `maxclients` as far as possible. Returns the number of clients it
+/// allows.
 fn permit(settings: &Settings, workers: usize) -> u32 {
     let clients = settings.maxclients;
     let of_http = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
@@ -17,13 +18,13 @@ fn permit(settings: &Settings, workers: usize) -> u32 {
     u32::try_from(clients_within(permitted, own)).map_or(clients, |most| most.min(clients))
 }
 
-/// Our own part is estimated generously: where there are hardly any descriptors, clients have a part of them all the
-/// same. Those beyond it are refused one by one.
+/// The reserve is generous, so clients get a quarter of the descriptors even under a very low
+/// limit. Excess connections are rejected individually.
 fn clients_within(permitted: u64, own: u64) -> u64 {
     permitted.saturating_sub(own).max(permitted / 4).max(1)
 }
 
-/// Lowers `maxclients` to what the system permits, and says so.
+/// Lowers `maxclients` to what the system permits, and logs a warning.
 ///
 /// # Errors
 /// When the setting cannot be changed.
@@ -43,7 +44,7 @@ pub(crate) fn limit_clients(config: &mut Config, workers: usize) -> Result<(), B
 /// Whether the system permits `maxclients`.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply if it does not.
 pub(crate) fn check(settings: &Settings, workers: usize) -> Result<(), String> {
     let most = permit(settings, workers);
     if most < settings.maxclients {

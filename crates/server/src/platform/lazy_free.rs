@@ -1,4 +1,4 @@
-//! A thread that drops what would take long to drop: flushed databases, huge values.
+//! A background thread for expensive drops: flushed databases, huge values.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use slotward_config::CpuList;
 
 use crate::platform::threads::keep_to;
 
-/// Hands things to the thread that drops them.
+/// A handle to the lazy-free thread.
 #[derive(Debug, Clone)]
 pub(crate) struct LazyFree {
     sender: mpsc::Sender<(u64, Box<dyn Any + Send>)>,
@@ -17,7 +17,7 @@ pub(crate) struct LazyFree {
 }
 
 impl LazyFree {
-    /// Starts the thread, on these processors. It ends with the last handle.
+    /// Starts the thread, pinned to the given CPUs. It exits when the last handle is dropped.
     pub(crate) fn start(processors: CpuList) -> std::io::Result<LazyFree> {
         let (sender, receiver) = mpsc::channel::<(u64, Box<dyn Any + Send>)>();
         let pending = Arc::new(AtomicU64::new(0));
@@ -36,36 +36,36 @@ impl LazyFree {
         Ok(LazyFree { sender, pending, freed })
     }
 
-    /// Has `thing` dropped elsewhere, later.
+    /// Drops `value` in the background.
     pub(crate) fn drop_later<T: Send + 'static>(&self, thing: T) {
         self.send(1, Box::new(thing));
     }
 
-    /// The same for several things.
+    /// Drops several values in the background.
     pub(crate) fn drop_all_later<T: Send + 'static>(&self, things: Vec<T>) {
         self.send(things.len() as u64, Box::new(things));
     }
 
     fn send(&self, count: u64, things: Box<dyn Any + Send>) {
         self.pending.fetch_add(count, Ordering::Relaxed);
-        // The thread lives as long as any handle, so the send cannot fail; if it did, the things
-        // would be dropped here, which is only slower.
+        // The thread outlives every handle, so the send cannot fail. If it did, the values would be
+        // dropped here, which is only slower.
         if self.sender.send((count, things)).is_err() {
             self.pending.fetch_sub(count, Ordering::Relaxed);
         }
     }
 
-    /// How many things wait to be dropped.
+    /// Number of values waiting to be dropped.
     pub(crate) fn pending(&self) -> u64 {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// Counts anew.
+    /// Resets the count of dropped values.
     pub(crate) fn reset(&self) {
         self.freed.store(0, Ordering::Relaxed);
     }
 
-    /// How many have been dropped.
+    /// Number of values dropped.
     pub(crate) fn freed(&self) -> u64 {
         self.freed.load(Ordering::Relaxed)
     }

@@ -1,21 +1,21 @@
-//! What the allocator and the system know about our memory.
+//! Memory statistics from the allocator and the OS.
 
 use tikv_jemalloc_ctl::{background_thread, epoch, raw, stats};
 
-/// Bytes of memory, from different points of view.
+/// Memory usage in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Usage {
-    /// Asked of the allocator and not given back.
+    /// Allocated and not yet freed.
     pub(crate) allocated: u64,
-    /// In pages that hold something.
+    /// In the allocator's active pages.
     pub(crate) active: u64,
-    /// Held by the allocator.
+    /// Mapped by the allocator.
     pub(crate) mapped: u64,
-    /// Held by the process, as the system counts.
+    /// Resident set size.
     pub(crate) resident: u64,
 }
 
-/// How much memory is in use. Where the process has another allocator, only what the system knows.
+/// Returns the memory usage. Without jemalloc, only the RSS is available.
 pub(crate) fn usage() -> Usage {
     let allocated = allocated();
     let read = |result: Result<usize, tikv_jemalloc_ctl::Error>| {
@@ -30,17 +30,17 @@ pub(crate) fn usage() -> Usage {
     }
 }
 
-/// What was asked of the allocator and not given back, if it keeps statistics.
+/// Bytes currently allocated, if the allocator keeps statistics.
 pub(crate) fn allocated() -> Option<u64> {
-    // They are as of the last advance of the epoch.
+    // Statistics are cached until the epoch advances.
     epoch::advance().ok()?;
     let allocated = stats::allocated::read().ok().filter(|bytes| *bytes > 0)?;
-    // What was freed and waits in a thread's cache or in a slab to be used again counts as allocated there.
+    // jemalloc counts free memory in thread caches and slabs as allocated.
     let unused = cached_bytes().unwrap_or(0) + slotward_slab::unused_bytes();
     Some(allocated.saturating_sub(unused) as u64)
 }
 
-/// Free memory in the caches of threads.
+/// Free memory in thread caches.
 #[allow(unsafe_code)]
 fn cached_bytes() -> Result<usize, tikv_jemalloc_ctl::Error> {
     // 4096 is jemalloc's name for "all arenas".
@@ -48,7 +48,7 @@ fn cached_bytes() -> Result<usize, tikv_jemalloc_ctl::Error> {
     unsafe { raw::read(b"stats.arenas.4096.tcache_bytes\0") }
 }
 
-/// Free pages that the system may take back when it needs them.
+/// Free pages that the OS may reclaim.
 #[allow(unsafe_code)]
 pub(crate) fn muzzy_bytes() -> u64 {
     // SAFETY: the name is a nul-terminated control whose value is a `size_t`.
@@ -58,7 +58,7 @@ pub(crate) fn muzzy_bytes() -> u64 {
     (pages * page_bytes) as u64
 }
 
-/// What the system counts as resident.
+/// The resident set size.
 pub(crate) fn resident_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/statm")
         .ok()
@@ -66,7 +66,7 @@ pub(crate) fn resident_bytes() -> u64 {
         .map_or(0, |pages| pages * slotward_system::page_bytes())
 }
 
-/// How much memory the machine has.
+/// Total system memory.
 pub(crate) fn system_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kilobytes = text
@@ -75,7 +75,7 @@ pub(crate) fn system_bytes() -> u64 {
     kilobytes.unwrap_or(0u64) * 1024
 }
 
-/// Whether the system uses huge pages without being asked: `always`, `madvise` or `never`.
+/// The transparent huge page mode: `always`, `madvise` or `never`.
 pub(crate) fn huge_pages() -> String {
     let text = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
     let chosen = |text: &str| Some(text.split_once('[')?.1.split_once(']')?.0.to_owned());
@@ -88,23 +88,24 @@ pub(crate) fn overcommit() -> String {
     text.trim().to_owned()
 }
 
-/// Tells the allocator when to give unused pages back, and who does it. To be called before workers start.
+/// Configures when, and on which thread, the allocator purges unused pages. Call before the workers
+/// start.
 pub(crate) fn start(in_background: bool) {
     purge_soon();
     purge_in_background(in_background);
 }
 
-/// Whether a thread of the allocator gives unused pages back, which takes milliseconds (`jemalloc-bg-thread`);
-/// else whoever frees memory does.
+/// Sets whether a jemalloc background thread purges unused pages (`jemalloc-bg-thread`). Otherwise
+/// the freeing thread does, which takes milliseconds.
 pub(crate) fn purge_in_background(wanted: bool) {
     if let Err(error) = background_thread::write(wanted) {
-        tracing::debug!(%error, "the allocator keeps the threads it has");
+        tracing::debug!(%error, "cannot configure the allocator's background thread");
     }
 }
 
-/// Unused pages go back to the system within a second, unless the allocator's own configuration names a time. With
-/// its ten seconds, what growing tables leave behind adds a thirtieth to a node that is being filled. The time holds
-/// for the first arena, and for those that are made later.
+/// Sets the dirty page decay time to one second, unless jemalloc was configured explicitly. With
+/// the default of ten, pages freed by growing tables add about 3 % to a node that is being filled.
+/// Applies to the first arena and to those created later.
 #[allow(unsafe_code)]
 fn purge_soon() {
     const USUAL_MS: isize = 10_000;
@@ -116,7 +117,7 @@ fn purge_soon() {
     for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
         // SAFETY: the name is a nul-terminated control whose value is a `ssize_t`.
         if let Err(error) = unsafe { raw::write(name, SOON_MS) } {
-            tracing::debug!(%error, "the allocator keeps unused pages as long as usual");
+            tracing::debug!(%error, "cannot set the allocator's decay time");
         }
     }
 }
@@ -132,21 +133,21 @@ pub(crate) fn purge() {
     }
 }
 
-/// The allocator's own report.
+/// The allocator's statistics report.
 pub(crate) fn report() -> String {
     let mut text = Vec::new();
-    // Without the parts on each arena and each size class: they are long.
+    // Omit the long per-arena and per-size-class sections.
     let mut options = tikv_jemalloc_ctl::stats_print::Options::default();
     options.skip_per_arena = true;
     options.skip_bin_size_classes = true;
     options.skip_large_size_classes = true;
     match tikv_jemalloc_ctl::stats_print::stats_print(&mut text, options) {
         Ok(()) => String::from_utf8_lossy(&text).into_owned(),
-        Err(error) => format!("The allocator has nothing to say: {error}"),
+        Err(error) => format!("Cannot read allocator statistics: {error}"),
     }
 }
 
-/// A number of bytes for people, as `INFO` prints it.
+/// Formats a byte count in human-readable form, as in `INFO`.
 pub(crate) fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let mut value = bytes as f64;

@@ -1,4 +1,4 @@
-//! What the process has of its machine: clocks, threads, memory, file descriptors. Knows nothing of a node.
+//! OS facilities: clocks, threads, memory, file descriptors. Independent of the node.
 
 pub(crate) mod allocator;
 pub(crate) mod barrier;

@@ -1,19 +1,19 @@
-//! Names that nobody else has.
+//! Random identifiers.
 
 use slotward_types::ReplId;
 
-/// Twenty random bytes: the name of a history that never was before.
+/// Generates a new replication ID from 20 random bytes.
 ///
 /// # Panics
-/// When the system has no randomness.
+/// If the OS random source is unavailable.
 pub(crate) fn random_id() -> ReplId {
     ReplId::from_bytes(random_bytes())
 }
 
-/// So many random bytes.
+/// Returns `N` random bytes.
 ///
 /// # Panics
-/// When the system has none.
+/// If the OS random source is unavailable.
 pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
-    slotward_system::random_bytes().expect("a node that has started has found randomness")
+    slotward_system::random_bytes().expect("the random source worked at startup")
 }

@@ -11,12 +11,12 @@ use slotward_tls::{Secured, Session};
 use slotward_uring::Ring;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// From where a connection comes.
+/// The remote end of a connection.
 #[derive(Debug)]
 pub(crate) enum Peer {
-    /// Another process, by TCP.
+    /// A TCP address.
     Tcp(SocketAddr),
-    /// As it is shown.
+    /// A display name.
     Named(Box<str>),
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum Accepted {
     Tcp(std::net::TcpStream, SocketAddr),
     /// Over the Unix socket at this path.
     Unix(std::os::unix::net::UnixStream, String),
-    /// Over TCP, with hands shaken.
+    /// Over TLS, with the handshake completed.
     Tls(std::net::TcpStream, SocketAddr, Box<Session>),
 }
 
@@ -40,12 +40,12 @@ pub(crate) enum Stream {
     Ring(slotward_uring::Socket),
     /// Over a Unix socket.
     Unix(tokio::net::UnixStream),
-    /// Over TLS. In a box, so that the others stay small.
+    /// Over TLS. Boxed to keep the enum small.
     Tls(Box<Secured>),
 }
 
 impl Accepted {
-    /// From where it comes.
+    /// The remote end.
     pub(crate) fn peer(&self) -> Peer {
         match self {
             Accepted::Tcp(_, peer) | Accepted::Tls(_, peer, _) => Peer::Tcp(*peer),
@@ -68,7 +68,7 @@ impl Accepted {
         })
     }
 
-    /// Writes a last word to a client that is turned away; what does not fit at once is lost.
+    /// Writes a final message to a rejected client. Anything that would block is discarded.
     pub(crate) fn last_word(mut self, text: &[u8]) {
         use std::io::Write;
         let result = match &mut self {
@@ -78,13 +78,14 @@ impl Accepted {
             Accepted::Tls(..) => return,
         };
         if let Err(error) = result {
-            tracing::debug!(%error, "a client that was turned away did not hear why");
+            tracing::debug!(%error, "cannot send the error to a rejected client");
         }
     }
 }
 
 impl Stream {
-    /// Leaves the ring, if it is in one. What the ring had received goes behind `unread`.
+    /// Detaches the socket from its ring, if any. Bytes the ring already received are appended to
+    /// `unread`.
     pub(crate) async fn leave_ring(self, unread: &mut Vec<u8>) -> io::Result<Stream> {
         let Stream::Ring(socket) = self else { return Ok(self) };
         let (stream, received) = socket.leave().await;
@@ -107,7 +108,7 @@ impl Stream {
         }
     }
 
-    /// Writes as much as the socket takes now.
+    /// Writes as much as possible without blocking.
     #[inline]
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
@@ -118,7 +119,7 @@ impl Stream {
         }
     }
 
-    /// The socket, if bytes go out as they are written: then any thread may write them.
+    /// The raw socket, if writes go to it directly (no TLS or ring), so any thread may write.
     pub(crate) fn plain_socket(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Stream::Tcp(stream) => Some(stream.as_fd()),
@@ -127,7 +128,7 @@ impl Stream {
         }
     }
 
-    /// Reads what has arrived.
+    /// Reads available data without blocking.
     pub(crate) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => stream.try_read(buffer),
@@ -150,7 +151,7 @@ impl Stream {
         }
     }
 
-    /// Whether the socket takes more, or registers to be woken.
+    /// Polls for write readiness.
     pub(crate) fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Tcp(stream) => stream.poll_write_ready(context),
@@ -160,7 +161,7 @@ impl Stream {
         }
     }
 
-    /// Waits until the socket takes more.
+    /// Waits until the socket is writable.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         match self {
             Stream::Tcp(stream) => stream.writable().await,
@@ -186,7 +187,7 @@ impl Stream {
 }
 
 impl Stream {
-    /// The addresses of the peer and of ourselves, if it goes over TCP.
+    /// The peer and local addresses of a TCP connection.
     pub(crate) fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         match self {
             Stream::Tcp(stream) => Ok((stream.peer_addr()?, stream.local_addr()?)),
@@ -201,7 +202,7 @@ impl Stream {
     }
 }
 
-/// For those who read and write it like any other stream. The loops of connections do without.
+/// For generic I/O code. The connection loops use the inherent methods.
 impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -227,18 +228,18 @@ impl AsyncWrite for Stream {
         }
     }
 
-    /// Nothing waits here for more.
+    /// Nothing is buffered here.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    /// It ends when it is dropped.
+    /// The socket is closed on drop.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 }
 
-/// Connects to a peer, from this address of ours if it is not empty (`bind-source-addr`).
+/// Connects to a peer, binding to `source` if it is not empty (`bind-source-addr`).
 pub(crate) async fn connect_from(
     source: &str,
     (host, port): (&str, u16),
@@ -247,7 +248,8 @@ pub(crate) async fn connect_from(
         return tokio::net::TcpStream::connect((host, port)).await;
     }
     let source: std::net::IpAddr = source.parse().map_err(io::Error::other)?;
-    let mut last = io::Error::other(format!("{host} has no address like {source}"));
+    let mut last =
+        io::Error::other(format!("{host} has no address in the same family as {source}"));
     for address in tokio::net::lookup_host((host, port)).await? {
         if address.is_ipv4() != source.is_ipv4() {
             continue;
@@ -275,7 +277,7 @@ pub(crate) fn poll_read_vec(
 ) -> Poll<io::Result<usize>> {
     let len = buffer.len();
     let mut spare = ReadBuf::uninit(buffer.spare_capacity_mut());
-    assert!(spare.remaining() > 0, "there is room to read into");
+    assert!(spare.remaining() > 0, "the buffer has no spare capacity");
     std::task::ready!(stream.poll_read(context, &mut spare))?;
     let read = spare.filled().len();
     // SAFETY: `ReadBuf` vouches for the first `read` bytes of the spare capacity being initialised.

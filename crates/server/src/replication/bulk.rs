@@ -1,5 +1,5 @@
-//! Data sets between two nodes: threads of their own write and read them, so that clients do not wait for the workers
-//! that have the links.
+//! RDB transfer between nodes, on dedicated threads so that it does not stall the workers that own
+//! the links.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -17,20 +17,20 @@ use crate::node::Node;
 use crate::platform::threads::{Courtesy, stand_far_back};
 use crate::replication::follower::Broken;
 
-/// Written or read at a time: the system does not interrupt itself in that.
+/// Bytes per system call. Small, because the kernel may not preempt one.
 const PIECE_BYTES: usize = 64 << 10;
-/// Between two looks whether the other side is still wanted.
+/// Interval between cancellation checks.
 const PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// A thread that writes to a socket. Dropped, it ends before long.
+/// A thread that writes to a socket. It exits soon after this is dropped.
 pub(super) struct Outbound {
     chunks: mpsc::Sender<Arc<Vec<u8>>>,
     outcome: oneshot::Receiver<io::Result<()>>,
 }
 
 impl Outbound {
-    /// Starts the thread. Until it has finished nobody else writes to the socket. It gives up (`TimedOut`) when the
-    /// other side takes nothing for as long as `patience`.
+    /// Starts the thread, which must be the socket's only writer until it finishes. It fails with
+    /// `TimedOut` if the peer accepts nothing for `stall_timeout`.
     pub(super) fn start(socket: BorrowedFd<'_>, patience: Duration) -> io::Result<Outbound> {
         let socket = socket.try_clone_to_owned()?;
         let (chunks, received) = mpsc::channel(1);
@@ -38,13 +38,13 @@ impl Outbound {
         std::thread::Builder::new().name("bulk".into()).spawn(move || {
             stand_far_back();
             let written = write_all(&socket, received, &mut tell, patience);
-            // Nobody waits any more if the link has ended.
+            // The receiver is gone if the link has closed.
             let _unwanted = tell.send(written);
         })?;
         Ok(Outbound { chunks, outcome })
     }
 
-    /// Hands over the next chunk, once there is room for it.
+    /// Queues the next chunk, waiting for capacity.
     pub(super) async fn send(&mut self, chunk: Arc<Vec<u8>>) -> io::Result<()> {
         match self.chunks.send(chunk).await {
             Ok(()) => Ok(()),
@@ -60,7 +60,7 @@ impl Outbound {
 }
 
 async fn outcome(awaited: &mut oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    awaited.await.unwrap_or_else(|_| Err(io::Error::other("the thread that writes it ended")))
+    awaited.await.unwrap_or_else(|_| Err(io::Error::other("the RDB sender thread exited")))
 }
 
 fn write_all(
@@ -71,7 +71,7 @@ fn write_all(
 ) -> io::Result<()> {
     let mut courtesy = Courtesy::new();
     while let Some(chunk) = chunks.blocking_recv() {
-        // A chunk may hold one long value, and the way be narrow: what counts is that it goes on.
+        // A large chunk on a slow link can take long, so time out only on lack of progress.
         let (mut left, mut went_on) = (&chunk[..], Instant::now());
         while !left.is_empty() && !tell.is_closed() {
             match send(socket, &left[..left.len().min(PIECE_BYTES)], SendFlags::NOSIGNAL) {
@@ -96,22 +96,23 @@ fn wait(socket: &OwnedFd, what: PollFlags) -> io::Result<()> {
     }
 }
 
-/// What came behind a data set, or why it ended early.
+/// The bytes received after the RDB, or the error that ended the transfer.
 pub(super) type Received = Result<Vec<u8>, Broken>;
 
-/// What the thread that loads reads from its master's socket. Meanwhile nobody else does.
+/// Reads the RDB from the master's socket on the loader thread, as its only reader.
 pub(super) struct Inbound {
     node: Arc<Node>,
     socket: OwnedFd,
     payload: Payload,
-    /// What has come and was not looked at yet.
+    /// Received bytes not yet processed.
     received: Vec<u8>,
-    /// Gets what came behind the data set. Gone when that is complete, or lost.
+    /// Reports the transfer's result. `None` once it has completed or failed.
     tell: Option<oneshot::Sender<Received>>,
 }
 
 impl Inbound {
-    /// Begins with what was received already. At the end, or when nothing more will come, the receiver hears of it.
+    /// Starts with the bytes already received. The returned receiver is notified on completion or
+    /// failure.
     pub(super) fn new(
         node: Arc<Node>,
         socket: BorrowedFd<'_>,
@@ -123,10 +124,10 @@ impl Inbound {
         Ok((Inbound { node, socket, payload, received, tell: Some(tell) }, loaded))
     }
 
-    /// The next piece of the data set, which may be empty; none if there are no more.
+    /// The next, possibly empty, chunk of the RDB; `None` at the end.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
         let mut tell = self.tell.take()?;
-        // Nobody hears these words any more if another order came.
+        // The receiver is gone if the replication target changed.
         if self.received.is_empty()
             && let Err(error) = self.read(&mut tell)
         {
@@ -148,7 +149,7 @@ impl Inbound {
         Some(piece)
     }
 
-    /// Waits for more.
+    /// Blocks until more data arrives.
     fn read(&mut self, tell: &mut oneshot::Sender<Received>) -> Result<(), Broken> {
         let begun = Instant::now();
         self.received.resize(PIECE_BYTES, 0);

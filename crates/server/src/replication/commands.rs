@@ -1,4 +1,4 @@
-//! The commands of replication: who follows whom, and what master and replica say to each other.
+//! Replication commands: role changes and the master-replica protocol.
 
 use std::rc::Rc;
 
@@ -25,7 +25,7 @@ const FOLLOW: Flags = Flags::ADMIN
     .and(Flags::AUDITED);
 const LINK: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
 
-/// The rows.
+/// The replication commands.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     handover::COMMAND,
     NodeCommand::new(
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             categories: &["admin", "dangerous"],
             group: Group::Server,
             since: "2.8.12",
-            summary: "Tells whether this server is a master or a replica, and how its links are.",
+            summary: "Reports whether this server is a master or a replica, and the state of its links.",
             run: Run::Node,
             ..Command::BLANK
         },
@@ -79,7 +79,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             group: Group::Generic,
             args: &[Arg::integer("numreplicas"), Arg::integer("timeout")],
             since: "3.0.0",
-            summary: "Waits until so many replicas have this connection's writes, or a time has passed.",
+            summary: "Waits until the given number of replicas acknowledge this connection's \
+                writes, or the timeout expires.",
             categories: &["connection", "-keyspace"],
             tips: &["request_policy:all_shards", "response_policy:agg_min"],
             run: Run::Node,
@@ -95,7 +96,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             group: Group::Generic,
             args: &[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")],
             since: "7.2.0",
-            summary: "Waits until this connection's writes are on disk, here and at so many replicas.",
+            summary: "Waits until this connection's writes are fsynced locally and on the given number of replicas.",
             categories: &["connection", "-keyspace"],
             tips: &["request_policy:all_shards", "response_policy:agg_min"],
             run: Run::Node,
@@ -114,7 +115,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 .and(Flags::OF_REPLICAS),
             group: Group::Server,
             since: "3.0.0",
-            summary: "What a replica tells its master. Internal.",
+            summary: "Sends a replica's options and acknowledgements to its master. Internal.",
             run: Run::Node,
             ..Command::BLANK
         },
@@ -132,7 +133,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Arg::word("failover", "FAILOVER").optional(),
             ],
             since: "2.8.0",
-            summary: "Begins the link of a replica, where it left off if possible. Internal.",
+            summary: "Starts a replication link, with a partial resync if possible. Internal.",
             run: Run::Node,
             ..Command::BLANK
         },
@@ -145,7 +146,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             flags: LINK.and(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
             since: "1.0.0",
-            summary: "Begins the link of a replica with the whole data set. Internal.",
+            summary: "Starts a replication link with a full sync. Internal.",
             run: Run::Node,
             ..Command::BLANK
         },
@@ -173,7 +174,7 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             )
         };
         if call.held.is_some() {
-            // What is under way with the old master may need what the transaction holds.
+            // Defer it: stopping the old link may need the transaction's locks.
             let follows = matches!(wish, ReplicaOf::Master(..));
             call.node.replication.announce(follows);
             call.conn.master_wish = Some(wish);
@@ -191,7 +192,7 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 impl Replication {
-    /// Does what `REPLICAOF` asks for; false if the node follows that master already.
+    /// Applies `REPLICAOF`. Returns `false` if the node already replicates from that master.
     pub(crate) async fn carry_out(&self, node: &Node, wish: ReplicaOf) -> bool {
         match wish {
             ReplicaOf::Nobody => {
@@ -203,7 +204,7 @@ impl Replication {
     }
 }
 
-/// Makes a node without sentinels follow a master; false if it does already.
+/// Makes an unmanaged node a replica. Returns `false` if it already replicates from that master.
 pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool {
     let order = Order { host, port, members: None };
     let replication = &node.replication;
@@ -218,7 +219,7 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
     true
 }
 
-/// Makes a node without sentinels a master, if it is none.
+/// Promotes an unmanaged node to master, unless it is one.
 pub(super) async fn follow_nobody(node: &Node) {
     let _alone = node.replication.switching.lock().await;
     if node.replication.is_following() {
@@ -229,11 +230,11 @@ pub(super) async fn follow_nobody(node: &Node) {
     }
 }
 
-/// `CONFIG` tells and writes whom the node follows now.
+/// Updates the `replicaof` setting for `CONFIG GET` and `CONFIG REWRITE`.
 pub(super) fn note_master(node: &Node, master: &str) {
     control::on_master(node, master);
     if let Err(error) = node.config.lock().resolve("replicaof", master) {
-        tracing::warn!(master, "the configuration does not take the master's address: {error}");
+        tracing::warn!(master, "cannot store the master's address in the configuration: {error}");
     }
 }
 
@@ -248,7 +249,7 @@ fn replconf(call: &mut NodeCall<'_>) -> CommandResult {
             }
             Ok(())
         }
-        // Only links of replicas are acknowledged on; elsewhere it means nothing.
+        // Acknowledgements are meaningless outside a replication link.
         Replconf::Ack { .. } | Replconf::GetAck => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What a full synchronisation would destroy: the part of this node's data that its master does not have.
+//! Saves the divergent data that a full sync would destroy.
 
 use std::sync::Arc;
 
@@ -10,21 +10,22 @@ use crate::node::Node;
 use crate::persistence::aof;
 use crate::persistence::rollback::{self, Commands};
 
-/// A longer tail is not copied from the backlog in one piece.
+/// Maximum size of a tail copied from the backlog.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 
 /// How this node's data relate to its master's.
 enum Divergence {
-    /// They are an earlier state of a shard.
+    /// The data is a prefix of the shard's history.
     None,
-    /// They are that up to this offset.
+    /// The data diverges after this offset.
     Tail(ReplOffset),
-    /// Nothing is known to be common.
+    /// No common prefix is known.
     Whole,
 }
 
-/// Writes to a rollback file what this node has and the master, whose data set stands at `master`, does not.
+/// Writes the data that the master lacks to a rollback file. `master` is the position of its
+/// snapshot.
 pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
     let own = node.replication.log.resume();
     let what = format!("{:.8}-{}", own.id.to_string(), own.next);
@@ -58,7 +59,8 @@ fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
     let Some(shard) = map.topology().shards.get(&id) else { return Divergence::Whole };
     let is_member = map.me().is_some_and(|me| shard.members.contains(&me));
     let has_new_master = shard.last_takeover().is_some_and(|takeover| takeover.epoch > epoch);
-    // Under the same master the history would have the same id. At offset 0 the files did not tell their position.
+    // Under the same master the history would have the same ID. Offset 0 means that the files
+    // recorded no position.
     if (is_member && !has_new_master) || own.next == ReplOffset(0) {
         return Divergence::Whole;
     }

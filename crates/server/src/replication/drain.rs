@@ -1,6 +1,6 @@
-//! Before a master ends: its replicas get what it has answered (`shutdown-timeout`).
+//! Lets replicas catch up before a master shuts down (`shutdown-timeout`).
 //!
-//! Writes are held meanwhile, or nobody would ever have all of them. Reads are served.
+//! Writes are paused in the meantime, so that the replicas can catch up. Reads are served.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use crate::platform::clock;
 use crate::replication::session::{Replica, State};
 use crate::services::pause::Paused;
 
-/// How often it is looked again, if no replica says anything.
+/// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Thousandths of the time that are left for handing the role over.
+/// Share of the timeout reserved for the handover, in thousandths.
 const HANDOVER_SHARE: u64 = 200;
 
-/// Who has to have everything.
+/// The replicas that must catch up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Who {
-    /// Every replica that follows.
+    /// Every streaming replica.
     All,
     /// One that the sentinels could promote; the others get the rest from it.
     Successor,
 }
 
-/// Waits until the process may end without a loss, for `shutdown-timeout` seconds in all. `leave` is how the
-/// node leaves its shard, if sentinels manage it: they give the role to a replica, if one can have it.
+/// Waits up to `shutdown-timeout` seconds until the process can exit without data loss. In a
+/// managed shard, `leave` asks the sentinels to promote a replica, if one is eligible.
 pub(crate) async fn leave_in_order(node: &Node, leave: impl Future<Output = ()>) {
     let seconds = node.live.load().settings.shutdown_timeout;
     let is_managed = node.role.load().is_managed();
@@ -36,14 +36,14 @@ pub(crate) async fn leave_in_order(node: &Node, leave: impl Future<Output = ()>)
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(millis_per_second));
     if is_managed {
         wait(node, deadline, Who::Successor).await;
-        // Clients go on with this master until there is another.
+        // Keep serving writes until there is a new master.
         stay(node);
     }
     leave.await;
     wait(node, deadline, Who::All).await;
 }
 
-/// The node goes on: writes that [`leave_in_order`] held are let go.
+/// Resumes the writes that [`drain_for_shutdown`] paused.
 pub(crate) fn stay(node: &Node) {
     if node.shutdown.set_awaited(None).is_some() {
         node.pause.let_go();
@@ -82,7 +82,7 @@ async fn wait(node: &Node, deadline: Millis, who: Who) {
     }
 }
 
-/// Replicas that this master is to wait for. A node that follows has nothing that its master has not.
+/// The replicas to wait for. Empty on a replica, whose master has all its data.
 fn followers(node: &Node) -> Vec<std::sync::Arc<Replica>> {
     if node.replication.is_following() {
         return Vec::new();
@@ -112,10 +112,10 @@ fn has_arrived(node: &Node, end: ReplOffset, who: Who) -> bool {
     }
 }
 
-/// Says what would be lost if this node did not come back.
+/// Logs how far each replica lags at shutdown.
 pub(crate) fn report_lag(node: &Node) {
     let followers = followers(node);
-    // What has entered the log since is no client's.
+    // Later log entries are not client writes.
     let end = node.shutdown.awaited().map_or(node.replication.offset(), |awaited| awaited.end);
     let mut in_sync = 0;
     for replica in &followers {

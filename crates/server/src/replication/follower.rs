@@ -1,8 +1,8 @@
 //! The link to the master that this node follows.
 //!
-//! One task for the life of the node. It carries out the newest order: connects, shakes hands, loads
-//! a data set if it must, applies the stream; when the link breaks it tries again. A new order ends
-//! what is under way; from a running stream everything received is applied first.
+//! One task runs for the node's lifetime and follows the latest target: it connects, handshakes,
+//! loads an RDB if needed, applies the stream, and reconnects on failure. A new target cancels the
+//! current link, after any stream data already received has been applied.
 
 use std::io;
 use std::rc::Rc;
@@ -33,33 +33,33 @@ use crate::replication::pace::Pace;
 use crate::replication::stream::Streaming;
 use crate::replication::wire::{Wire, patience};
 
-/// Pieces of a data set received ahead of the loading.
+/// Maximum RDB chunks queued for the loader.
 const PIECES_AHEAD: usize = 16;
-/// A line that masters pass over.
+/// An empty line, which masters ignore.
 const SIGN_OF_LIFE: &[u8] = b"\n";
-/// Most bytes of one transaction.
+/// Maximum size of one transaction.
 const UNIT_BYTES_MAX: usize = 1 << 30;
-/// How often the master hears of us, and we look whether we hear of it.
+/// Interval for keepalives to the master and for timeout checks.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
-    #[error("another order came")]
+    #[error("the replication target changed")]
     Replaced,
     #[error("the master closed the link")]
     Closed,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("nothing was heard of the master for too long")]
+    #[error("timed out waiting for the master")]
     Silent,
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    #[error("the master's handshake has a line that never ends")]
+    #[error("the master's handshake has a line that is too long")]
     EndlessLine,
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("the master sends after the data set what does not belong there")]
+    #[error("the master sent unexpected data after the RDB")]
     Overlong,
     #[error(transparent)]
     Frame(#[from] BadFrame),
@@ -72,7 +72,7 @@ pub(super) enum Broken {
 }
 
 impl Broken {
-    /// Whether the master sent what this node cannot take: the same would come again.
+    /// Whether this node rejected the master's data, so that a retry would fail the same way.
     fn is_refusal(&self) -> bool {
         match self {
             Broken::Load(error) => error.is_lasting(),
@@ -82,7 +82,7 @@ impl Broken {
     }
 }
 
-/// Carries out orders for the life of the node.
+/// Follows the current replication target, for the node's lifetime.
 pub(crate) async fn manage(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let link = &node.replication.link;
@@ -105,14 +105,14 @@ pub(crate) async fn manage(worker: Rc<Worker>) {
     }
 }
 
-/// Carries out one order.
+/// Replicates from one target.
 pub(super) struct Follower {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
     pub(super) order: Arc<Order>,
 }
 
-/// Orders, as they come.
+/// Receives changes of the replication target.
 pub(super) type Orders = watch::Receiver<Numbered>;
 
 impl Follower {
@@ -120,7 +120,7 @@ impl Follower {
         &self.node.replication.link
     }
 
-    /// Follows until another order comes.
+    /// Replicates until the target changes.
     async fn follow(&self, orders: &mut Orders) {
         let Order { host, port, .. } = &*self.order;
         tracing::info!(host, port, "following a master");
@@ -171,7 +171,7 @@ impl Follower {
         }
     }
 
-    /// One link from its beginning to its end.
+    /// Runs one connection until it fails or the target changes.
     async fn attempt(&self, orders: &mut Orders) -> Broken {
         let begun = tokio::select! {
             biased;
@@ -187,11 +187,10 @@ impl Follower {
         }
     }
 
-    /// Everything up to the point from which the stream is applied. Dropped in the middle, it leaves
-    /// data and log as they were.
+    /// Connects, handshakes and syncs. Cancel safe: the data and the log stay unchanged.
     async fn begin(&self) -> Result<Streaming<'_>, Broken> {
         self.link().set_phase(LinkPhase::Connecting);
-        // A node that stands still does not come back either.
+        // A node stalled in the barrier must not reconnect.
         drop(self.worker.participant.enter());
         let mut wire = self.connect().await?;
         self.link().set_phase(LinkPhase::ShakingHands);
@@ -219,7 +218,7 @@ impl Follower {
         if let Some((us, _)) = self.order.members {
             self.node.replication.tell(NodeEvent::LinkUp { epoch: us.epoch });
         }
-        // It tells the master that we are there, and how far.
+        // Report our offset, which also signals that we are online.
         streaming.acknowledge(None).await?;
         Ok(streaming)
     }
@@ -292,7 +291,7 @@ impl Follower {
         let before = replication.log.resume();
         if let Some(id) = id.filter(|id| *id != before.id) {
             replication.log.adopt(id);
-            // Those who follow us have to learn the new name, before anything comes under it.
+            // Sub-replicas must reconnect to learn the new ID before receiving data under it.
             replication.replicas.kick();
         }
         tracing::info!(offset = before.next.0, "Successful partial resynchronization with master.");
@@ -305,16 +304,18 @@ impl Follower {
         StreamParser::new(offset, db, limits)
     }
 
-    /// The master did what cannot be done here. All of its data will hold the result.
+    /// Handles a command that cannot be applied by forcing a full sync, which will include its
+    /// result.
     pub(super) async fn on_unapplied(&self, unapplied: &Unapplied) {
         let (node, replication) = (&self.node, &self.node.replication);
         self.link().wants_everything.store(true, Ordering::Relaxed);
         if !unapplied.is_midway {
-            // What is here is what the master had before that command. A younger version of ours can go on.
+            // The data matches the master's state before that command, so a newer version could
+            // resume from here.
             return;
         }
-        // What is here is no state that the master was in, so it gets a name that nobody goes on from, not even
-        // this node after a restart.
+        // The data matches no state of the master. Assign a new ID so that no node resumes from it,
+        // not even this one after a restart.
         let id = random_id();
         let rename = || {
             let (end, db) = (replication.log.end(), replication.log.db());
@@ -324,7 +325,7 @@ impl Follower {
         replication.replicas.kick();
     }
 
-    // --- a full synchronisation
+    // --- full sync
 
     async fn synchronise(
         &self,
@@ -391,7 +392,7 @@ impl Follower {
         Ok(self.parser(offset, db))
     }
 
-    /// Starts a thread that loads what comes, into a keyspace of its own.
+    /// Starts a thread that loads the RDB into a new keyspace.
     fn load(
         &self,
         next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
@@ -424,7 +425,7 @@ impl Follower {
     }
 }
 
-/// Waits for something that takes its time. Meanwhile the master hears that we are still there.
+/// Awaits a slow operation while sending keepalives to the master.
 async fn alive_until<T>(wire: &Wire, awaited: impl Future<Output = T>) -> Result<T, Broken> {
     let (mut awaited, mut ticks) = (std::pin::pin!(awaited), interval(TICK));
     loop {
@@ -435,7 +436,7 @@ async fn alive_until<T>(wire: &Wire, awaited: impl Future<Output = T>) -> Result
     }
 }
 
-/// Why the thread that loads has given up.
+/// The reason the loader thread stopped early.
 async fn reason(outcome: LoadReceiver) -> Broken {
     match outcome.await {
         Ok(Ok(_)) => Broken::Overlong,
@@ -444,7 +445,7 @@ async fn reason(outcome: LoadReceiver) -> Broken {
     }
 }
 
-/// Whether the other side ended the link, as a process that dies does.
+/// Whether the peer closed the link, as happens when its process dies.
 fn is_close(broken: &Broken) -> bool {
     match broken {
         Broken::Closed => true,

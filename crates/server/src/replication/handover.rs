@@ -1,7 +1,7 @@
 //! `FAILOVER`: a master without sentinels hands its role to one of its replicas.
 //!
-//! Writes are held while the replica catches up. Then this node follows it, and asks with its first
-//! `PSYNC` that it become the master. There are never two: the replica is one only when it is asked.
+//! Writes are paused while the replica catches up. This node then becomes its replica and sends
+//! `PSYNC FAILOVER`. The replica is promoted only by that request, so there is no split brain.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use crate::replication::commands::{follow_nobody, replicate_from};
 use crate::replication::session::{Replica, State};
 use crate::services::pause::Paused;
 
-/// The row.
+/// The command definition.
 pub(crate) const COMMAND: NodeCommand = NodeCommand::new(
     Command {
         name: "failover",
@@ -46,11 +46,11 @@ pub(crate) const COMMAND: NodeCommand = NodeCommand::new(
     Handler::Immediate(failover),
 );
 
-/// How often it is looked whether the replica has caught up, if it says nothing.
+/// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The handover that is under way, if one is. One that was aborted stays until it has let writes go: the
-/// next would hold them in vain.
+/// The handover in progress, if any. An aborted one stays registered until it has resumed writes,
+/// so that it cannot undo the next one's pause.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     current: Mutex<Option<Arc<Attempt>>>,
@@ -58,11 +58,11 @@ pub(crate) struct Handover {
 
 #[derive(Debug, Default)]
 struct Attempt {
-    /// This node follows the new master and asks it to be one.
+    /// This node follows the new master and is requesting its promotion.
     is_asking: AtomicBool,
     /// The new master has refused.
     is_refused: AtomicBool,
-    /// It has answered, whatever it was.
+    /// Notified when the new master accepts or refuses.
     answered: Notify,
     is_aborted: AtomicBool,
     aborted: Notify,
@@ -75,7 +75,7 @@ impl Attempt {
 }
 
 impl Handover {
-    /// The word in `INFO`.
+    /// The state as shown in `INFO`.
     pub(crate) fn word(&self) -> &'static str {
         match &*self.current.lock() {
             None => "no-failover",
@@ -85,13 +85,13 @@ impl Handover {
         }
     }
 
-    /// Whether the master that this node follows is still to become one.
+    /// Whether this node's new master has yet to be promoted.
     pub(crate) fn is_asking(&self) -> bool {
         let current = self.current.lock();
         current.as_ref().is_some_and(|it| it.is_asking.load(Ordering::Acquire) && !it.is_aborted())
     }
 
-    /// The new master has answered.
+    /// Records the new master's reply.
     pub(crate) fn on_answer(&self, agrees: bool) {
         if let Some(attempt) = &*self.current.lock() {
             attempt.is_refused.store(!agrees, Ordering::Release);
@@ -100,19 +100,19 @@ impl Handover {
     }
 }
 
-/// What a client asked for.
+/// The arguments of `FAILOVER`.
 #[derive(Debug, Default)]
 struct Wish {
     /// Address of the replica; `None` for whichever is ready first.
     to: Option<(String, u16)>,
-    /// How long writes wait for it.
+    /// Maximum time to wait for the replica, with writes paused.
     patience: Option<Duration>,
-    /// It gets the role after that time, too.
+    /// Fail over even after the timeout.
     is_forced: bool,
 }
 
 impl Wish {
-    /// Whether it is about this replica.
+    /// Whether this replica is an acceptable target.
     fn is_for(&self, replica: &Replica) -> bool {
         let is_it = |(host, port): &(String, u16)| {
             replica.ip.eq_ignore_ascii_case(host) && replica.peer.listening_port == *port
@@ -200,7 +200,7 @@ fn parse(call: &NodeCall<'_>) -> Result<Wish, CmdError> {
     Ok(wish)
 }
 
-/// The handover from its beginning to its end.
+/// Runs the handover.
 async fn run(node: &Arc<Node>, attempt: &Attempt, wish: Wish) {
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
     let patience = wish.patience.unwrap_or(Duration::MAX);
@@ -216,13 +216,13 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, wish: Wish) {
     };
     match ready {
         Some((host, port)) => hand_over(node, attempt, host, port).await,
-        None => tracing::info!("FAILOVER given up"),
+        None => tracing::info!("FAILOVER aborted"),
     }
     node.pause.let_go();
     *node.replication.handover.current.lock() = None;
 }
 
-/// The address of a replica that has everything.
+/// Waits for a replica to catch up and returns its address.
 async fn caught_up(node: &Node, wish: &Wish) -> (String, u16) {
     let replicas = &node.replication.replicas;
     node.replication.ask_for_acks();

@@ -1,4 +1,4 @@
-//! What `INFO replication` and `ROLE` show.
+//! `INFO replication` and `ROLE`.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     let replication = &node.replication;
     let is_master = node.role.load().is_master();
     line(out, "role", if is_master { "master" } else { "slave" });
-    // One that is about to follow has no link yet; who reads this expects one of every replica.
+    // A node about to follow has no link yet, but clients expect these fields on every replica.
     if !is_master || replication.is_following() {
         following(node, out);
     }
@@ -50,7 +50,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     }
 }
 
-/// What the last change of master in this node's shard left behind.
+/// Appends the details of the shard's last failover.
 fn last_failover(node: &Node, us: NodeId, out: &mut String) {
     let map = node.slot_map.load();
     let shard = map.topology().shard_of(us);
@@ -64,7 +64,7 @@ fn last_failover(node: &Node, us: NodeId, out: &mut String) {
 }
 
 fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
-    write!(out, "{name}:{value}\r\n").expect("a string takes everything");
+    write!(out, "{name}:{value}\r\n").expect("writing to a String cannot fail");
 }
 
 fn following(node: &Node, out: &mut String) {
@@ -78,7 +78,7 @@ fn following(node: &Node, out: &mut String) {
     line(out, "master_link_status", if is_up { "up" } else { "down" });
     let silent = if is_up { link.silent_seconds() as i64 } else { -1 };
     line(out, "master_last_io_seconds_ago", silent);
-    // Before the first synchronisation there is nothing that could be old.
+    // Staleness is undefined before the first sync.
     let staleness = if link.was_synchronised() { link.staleness().0 as i64 } else { -1 };
     line(out, "slotward_staleness_ms", staleness);
     line(out, "master_sync_in_progress", u8::from(phase == LinkPhase::Syncing));
@@ -86,14 +86,14 @@ fn following(node: &Node, out: &mut String) {
     line(out, "slave_read_repl_offset", applied);
     line(out, "slave_repl_offset", applied);
     if phase == LinkPhase::Syncing {
-        // How much there is in all is not known: the data set comes as it is made.
+        // The total size is unknown, since the RDB is streamed as it is generated.
         line(out, "master_sync_total_bytes", 0);
         line(out, "master_sync_read_bytes", link.received_bytes());
         line(out, "master_sync_left_bytes", 0);
         line(out, "master_sync_perc", "0.00");
         line(out, "master_sync_last_io_seconds_ago", link.silent_seconds());
     }
-    // The data set goes from the socket into the keyspace; what comes meanwhile waits at the master.
+    // The RDB is loaded straight from the socket, and the master buffers concurrent writes.
     line(out, "replica_full_sync_buffer_size", 0);
     line(out, "replica_full_sync_buffer_peak", 0);
     let [attempts, attempts_in_all] = link.attempts();

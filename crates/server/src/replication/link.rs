@@ -1,4 +1,4 @@
-//! What the node sees of the link to its master, and the orders that the link gets. `follower` carries them out.
+//! The shared state and target of the link to the master. `follower` drives the link.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -12,31 +12,31 @@ use tokio::sync::{Notify, watch};
 
 use crate::platform::clock;
 
-/// Whom to follow.
+/// The master to replicate from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Order {
-    /// Where the master is: host…
+    /// The master's host.
     pub(crate) host: String,
-    /// …and port.
+    /// The master's port.
     pub(crate) port: u16,
     /// This node and the master, if sentinels manage the shard.
     pub(crate) members: Option<(Member, Member)>,
 }
 
-/// How the link is.
+/// The state of the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkPhase {
-    /// There is none to have.
+    /// No master is configured.
     None,
-    /// It is to be connected.
+    /// Waiting to connect.
     Connect,
-    /// It is being connected.
+    /// Connecting to the master.
     Connecting,
-    /// The master is asked for its data, and has not answered yet.
+    /// The handshake is in progress.
     ShakingHands,
-    /// A data set is received and loaded.
+    /// Receiving and loading an RDB.
     Syncing,
-    /// It follows.
+    /// Applying the stream.
     Up,
 }
 
@@ -50,7 +50,7 @@ impl LinkPhase {
         LinkPhase::Up,
     ];
 
-    /// The word in `ROLE`.
+    /// The state as shown by `ROLE`.
     pub(crate) fn word(self) -> &'static str {
         match self {
             LinkPhase::None => "none",
@@ -63,40 +63,40 @@ impl LinkPhase {
     }
 }
 
-/// An order with its number.
+/// A replication target with its sequence number.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Numbered {
     pub(super) number: u64,
     pub(super) order: Option<Arc<Order>>,
 }
 
-/// What the rest of the node sees of the link, and orders of it.
+/// The node's handle for observing and controlling the link.
 pub(crate) struct MasterLink {
     pub(super) orders: watch::Sender<Numbered>,
-    /// The number of the newest order that is carried out: nothing older runs.
+    /// Sequence number of the target in effect. All older links have stopped.
     pub(super) begun: watch::Sender<u64>,
     phase: AtomicU8,
-    /// When the master was last heard, by the steady clock.
+    /// Monotonic time of the last data from the master.
     heard_at: AtomicU64,
-    /// The moment of the steady clock whose data are here for certain.
+    /// Monotonic time as of which the data is known to be current.
     pub(super) as_of: AtomicU64,
-    /// Since when the link has not been up.
+    /// The time the link went down.
     pub(super) down_since: AtomicU64,
-    /// Milliseconds for which it was not up before it came up the last time.
+    /// Total downtime in milliseconds before the link last came up.
     down_before_ms: AtomicU64,
-    /// How often the master was asked for its data: since the link was last up, and ever.
+    /// Sync attempts since the link was last up, and in total.
     attempts: [AtomicU64; 2],
     /// Bytes of the data set received so far.
     pub(super) received: AtomicU64,
-    /// When it was last up, by the steady clock.
+    /// Monotonic time at which the link last came up.
     up_since: AtomicU64,
-    /// What is here cannot be gone on from: the next synchronisation is to bring everything.
+    /// The local data cannot be resumed from, so the next sync must be full.
     pub(super) wants_everything: AtomicBool,
-    /// What the master sent that this node cannot take, if the link is down for that.
+    /// The error if the link is down because this node rejected the master's data.
     pub(super) refusal: Mutex<Option<String>>,
-    /// Why the link ended last, or did not come about, while it is down.
+    /// The last link or connection error, while the link is down.
     pub(super) error: Mutex<Option<String>>,
-    /// The epoch and the clock of the master that is to be answered.
+    /// The epoch and master stamp of the lease acknowledgement to send.
     pub(super) answer: Mutex<Option<(Epoch, u64)>>,
     pub(super) notify: Notify,
 }
@@ -129,11 +129,11 @@ impl MasterLink {
         self.order(Some(Arc::new(order)));
     }
 
-    /// Follows nobody; returns when everything received has been applied and nothing more will be.
+    /// Stops replicating. Returns once all received data has been applied and the link has stopped.
     pub(crate) async fn halt(&self) {
         let number = self.order(None);
         let mut begun = self.begun.subscribe();
-        // The sender lives in `self`, so the wait ends with the order.
+        // The sender lives in `self`, so this cannot fail.
         let _ended = begun.wait_for(|begun| *begun >= number).await;
     }
 
@@ -147,32 +147,32 @@ impl MasterLink {
         number
     }
 
-    /// Whom the node follows.
+    /// The current replication target.
     pub(crate) fn current(&self) -> Option<Arc<Order>> {
         self.orders.borrow().order.clone()
     }
 
-    /// How the link is.
+    /// The state of the link.
     pub(crate) fn phase(&self) -> LinkPhase {
         LinkPhase::ALL[usize::from(self.phase.load(Ordering::Acquire))]
     }
 
-    /// Whether what the master does arrives here.
+    /// Whether the link is streaming.
     pub(crate) fn is_up(&self) -> bool {
         self.phase() == LinkPhase::Up
     }
 
-    /// Seconds since the master was last heard.
+    /// Seconds since the last data from the master.
     pub(crate) fn silent_seconds(&self) -> u64 {
         clock::boot_now().since(Millis(self.heard_at.load(Ordering::Relaxed))).0 / 1000
     }
 
-    /// Whether it has ever had its master's data.
+    /// Whether the node has ever been in sync with its master.
     pub(crate) fn was_synchronised(&self) -> bool {
         self.as_of.load(Ordering::Relaxed) > 0
     }
 
-    /// How old what is here may be: what the master did since then may be missing.
+    /// Upper bound on the age of the local data.
     pub(crate) fn staleness(&self) -> Millis {
         clock::boot_now().since(Millis(self.as_of.load(Ordering::Relaxed)))
     }
@@ -187,7 +187,7 @@ impl MasterLink {
         clock::boot_now().since(Millis(self.up_since.load(Ordering::Relaxed))).0 / 1000
     }
 
-    /// Seconds for which a master was followed and the link was not up, all of them together.
+    /// Total seconds the link was down while a master was configured.
     pub(crate) fn down_seconds_in_all(&self) -> u64 {
         let now = match self.phase() {
             LinkPhase::None | LinkPhase::Up => 0,
@@ -196,12 +196,12 @@ impl MasterLink {
         (self.down_before_ms.load(Ordering::Relaxed) + now) / 1000
     }
 
-    /// How often the master was asked for its data: since the link was last up, and ever.
+    /// Sync attempts since the link was last up, and in total.
     pub(crate) fn attempts(&self) -> [u64; 2] {
         std::array::from_fn(|at| self.attempts[at].load(Ordering::Relaxed))
     }
 
-    /// The master is asked for its data.
+    /// Counts a sync attempt.
     pub(super) fn on_attempt(&self) {
         self.attempts.iter().for_each(|count| _ = count.fetch_add(1, Ordering::Relaxed));
     }
@@ -211,23 +211,23 @@ impl MasterLink {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// What the master sent that this node cannot take, if the link is down for that.
+    /// The error if the link is down because this node rejected the master's data.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.refusal.lock().clone()
     }
 
-    /// Why the link is down, if it is and that is known.
+    /// The reason the link is down, if known.
     pub(crate) fn error(&self) -> Option<String> {
         self.error.lock().clone()
     }
 
-    /// Answers the master's clock.
+    /// Queues a lease acknowledgement for the master.
     pub(crate) fn answer(&self, ack: &LeaseAck) {
         *self.answer.lock() = Some((ack.epoch, ack.sent.0));
         self.notify.notify_one();
     }
 
-    /// It is in this phase from now on.
+    /// Sets the phase and updates the uptime and downtime.
     pub(super) fn set_phase(&self, phase: LinkPhase) {
         let (was_up, is_up) = (self.phase() == LinkPhase::Up, phase == LinkPhase::Up);
         if was_up && !is_up {
@@ -243,7 +243,7 @@ impl MasterLink {
         self.phase.store(phase as u8, Ordering::Release);
     }
 
-    /// For how long it has been up, if it is.
+    /// The link's uptime; zero while it is down.
     pub(super) fn up_for(&self) -> Duration {
         match self.phase() {
             LinkPhase::Up => {
@@ -254,13 +254,13 @@ impl MasterLink {
         }
     }
 
-    /// So much of a data set has come.
+    /// Records the number of RDB bytes received.
     pub(super) fn on_received(&self, bytes: u64) {
         self.received.store(bytes, Ordering::Relaxed);
         self.heard();
     }
 
-    /// The master has said something.
+    /// Records that data arrived from the master.
     pub(super) fn heard(&self) {
         self.heard_at.store(clock::boot_now().0, Ordering::Relaxed);
     }

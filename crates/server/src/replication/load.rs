@@ -1,4 +1,4 @@
-//! Loading a data set that a master sends: on threads of its own, into a keyspace of its own.
+//! Loads a master's RDB into a new keyspace, on dedicated threads.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -11,29 +11,29 @@ use crate::persistence::load::{self, About, Counts, Due, LoadError};
 use crate::platform::threads::stand_far_back;
 use crate::search::stored::StoredSearch;
 
-/// Threads that load. The old copy is served meanwhile: not all cores.
+/// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;
 
-/// A data set, loaded.
+/// A loaded data set.
 pub(crate) struct Loaded {
     /// The data.
     pub(crate) keyspace: Keyspace,
-    /// The database that the stream is in where the data set stands.
+    /// The stream's selected database at the snapshot's offset.
     pub(crate) stream_db: u16,
-    /// How many keys it has.
+    /// The number of keys.
     pub(crate) keys: u64,
-    /// The texts of its libraries of functions.
+    /// Source code of the function libraries.
     pub(crate) functions: Vec<Vec<u8>>,
     /// Scripts that an old master may call by their digests.
     pub(crate) scripts: Vec<Vec<u8>>,
-    /// Definitions of indexes.
+    /// Search index definitions.
     pub(crate) search: StoredSearch,
 }
 
-/// What becomes of a loading under way.
+/// Receives the result of a load.
 pub(crate) type LoadReceiver = oneshot::Receiver<Result<Loaded, LoadError>>;
 
-/// Starts the thread. `next` gives the data set piece by piece; none if there will be no more.
+/// Starts the loader thread. `next` returns the RDB chunk by chunk, and `None` at the end.
 pub(crate) fn start(
     into: Keyspace,
     live: Arc<Live>,
@@ -41,16 +41,17 @@ pub(crate) fn start(
 ) -> io::Result<LoadReceiver> {
     let (tell, outcome) = oneshot::channel();
     std::thread::Builder::new().name("load".into()).spawn(move || {
-        // So do the threads that it starts. A master on the same machine has clients, too.
+        // Helper threads inherit the low priority. A master on the same machine may be serving
+        // clients.
         stand_far_back();
         let source = Pieces { next, piece: Vec::new(), at: 0 };
-        // Nobody waits any more if another order came.
+        // The receiver is gone if the replication target changed.
         let _unwanted = tell.send(load(into, &live, source));
     })?;
     Ok(outcome)
 }
 
-/// What was received, as a reader wants it.
+/// Adapts received chunks to `Read`.
 struct Pieces<N> {
     next: N,
     piece: Vec<u8>,
@@ -74,7 +75,7 @@ impl<N: FnMut() -> Option<Vec<u8>>> Read for Pieces<N> {
 
 fn load(keyspace: Keyspace, live: &Live, source: impl Read) -> Result<Loaded, LoadError> {
     let counts = Counts::default();
-    // A key whose time has come is its master's to remove.
+    // Only the master deletes expired keys.
     let how = (Due::Keep, THREADS);
     let (about, _, _) = load::load(source, (&keyspace, live), how, &counts)?;
     let stream_db = about.more.get("repl-stream-db").and_then(|db| db.parse().ok()).unwrap_or(0);

@@ -1,8 +1,7 @@
 //! The node's side of replication: its log, the replicas that follow it, the master it follows.
 //!
-//! The decisions are `slotward_replication`'s; here are the sockets and the timers. Whether the node
-//! follows, and whom, is decided by `REPLICAOF` in a node without sentinels, and by the control
-//! plane in one with them.
+//! The protocol logic is in `slotward_replication`; this module adds sockets and timers. The node's
+//! master is set by `REPLICAOF`, or by the control plane if sentinels manage it.
 //!
 //! **Invariants:** while the node follows, only its master's bytes enter its log; a change between
 //! following and not happens inside the worker barrier; the old copy of the data lives until the
@@ -56,7 +55,7 @@ use session::Replicas;
 use snapshot::FullSyncs;
 use times::Times;
 
-/// Whom the control plane has this node follow.
+/// The control plane's instruction to replicate from a master.
 #[derive(Debug, Clone)]
 pub(crate) struct FollowOrder {
     /// The epoch of the shard.
@@ -65,19 +64,19 @@ pub(crate) struct FollowOrder {
     pub(crate) master: slotward_topology::Member,
     /// This node.
     pub(crate) us: slotward_topology::Member,
-    /// Where the master is: host…
+    /// The master's host.
     pub(crate) host: String,
-    /// …and port.
+    /// The master's port.
     pub(crate) port: u16,
 }
 
-/// Takes what the control plane has to know; called from any thread, must not block.
+/// Receives events for the control plane. Called from any thread; must not block.
 pub(crate) type EventSink = Arc<dyn Fn(NodeEvent) + Send + Sync>;
 
-/// The replication of this node.
+/// The node's replication state.
 pub(crate) struct Replication {
     log: Arc<Log>,
-    /// Whether effects of this node's own are appended: somebody listens, and it does not follow.
+    /// Whether local effects are appended: the log is active and the node is not a replica.
     wanted: AtomicBool,
     following: AtomicBool,
     pub(crate) replicas: Replicas,
@@ -86,27 +85,27 @@ pub(crate) struct Replication {
     handover: Handover,
     /// Held while `REPLICAOF` changes role and link, which takes several steps.
     switching: tokio::sync::Mutex<()>,
-    /// What this node is in a shard that sentinels manage.
+    /// This node's identity in a managed shard.
     us: Mutex<Option<Member>>,
-    /// In a managed shard: which shard's history the data are, and the newest epoch in it.
+    /// In a managed shard, the shard that the data belongs to and its newest epoch.
     history: Mutex<Option<(ShardId, Epoch)>>,
-    /// Where each slot's last change ends in the log, once this node was master of a managed shard.
+    /// The log offset of each slot's last change. Set once this node has been a managed master.
     ends: OnceLock<SlotEnds>,
     events: RwLock<Option<EventSink>>,
     counters: Counters,
     times: Times,
 }
 
-/// What `INFO stats` shows.
+/// Sync counters for `INFO stats`.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Full synchronisations given.
+    /// Full syncs served.
     pub(crate) full: AtomicU64,
-    /// Partial ones given.
+    /// Partial resyncs accepted.
     pub(crate) partial: AtomicU64,
-    /// Partial ones asked for in vain.
+    /// Partial resyncs denied.
     pub(crate) refused: AtomicU64,
-    /// Whether there ever was one that was given.
+    /// Whether any sync was ever served.
     any: AtomicBool,
 }
 
@@ -116,7 +115,7 @@ impl Counters {
         self.any.store(true, Ordering::Relaxed);
     }
 
-    /// Starts counting anew.
+    /// Resets the counters.
     pub(crate) fn reset(&self) {
         for counter in [&self.full, &self.partial, &self.refused] {
             counter.store(0, Ordering::Relaxed);
@@ -164,16 +163,15 @@ impl Replication {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Appends the effects of one execution, in one piece (as a transaction if there are several
-    /// commands); gives the offset after them. To be called under the locks of their slots; `slot`
-    /// is `None` for what touches several.
+    /// Appends one execution's effects atomically, as a transaction if there are several. Returns
+    /// the new offset. Call with their slots locked; `slot` is `None` for multi-slot effects.
     pub(crate) fn append(
         &self,
         slot: Option<Slot>,
         commands: &[(DbIndex, Args<'_>)],
     ) -> ReplOffset {
         if !self.wants_writes() {
-            // What clients change on a writable replica stays local: its log is its master's.
+            // Writes to a writable replica stay local: its log mirrors its master's.
             return self.offset();
         }
         if let [(db, args)] = commands
@@ -192,7 +190,7 @@ impl Replication {
         self.note_end(slot, end)
     }
 
-    /// The same for commands that are encoded, are all for this database, and do not have to take effect as one.
+    /// Appends encoded commands for one database that need not be applied atomically.
     pub(crate) fn append_encoded(
         &self,
         slot: Option<Slot>,
@@ -203,8 +201,8 @@ impl Replication {
         self.note_end(slot, self.log.append_one(db.0, target, bytes))
     }
 
-    /// The same for several, each with the slot that it changes and its place in the input. All the slots
-    /// are held.
+    /// Appends several encoded commands, each with its slot and its range in `input`. All the slots
+    /// must be locked.
     pub(crate) fn append_each(
         &self,
         db: DbIndex,
@@ -225,24 +223,23 @@ impl Replication {
         end
     }
 
-    /// Where the last change of the slot ends in the log; the end of the log if that is not known. The
-    /// caller holds the slot.
+    /// The offset of the slot's last change, or the log's end if unknown. The caller holds the
+    /// slot.
     pub(crate) fn end_of(&self, slot: Slot) -> ReplOffset {
         self.ends.get().map_or_else(|| self.offset(), |ends| ends.get(slot))
     }
 
-    /// Wakes those who send the log to replicas; called once per batch of commands.
+    /// Wakes the log's readers. Called once per batch of commands.
     #[inline]
     pub(crate) fn wake(&self) {
         self.log.wake();
     }
 
-    /// Appends a command of the node's own that has no effect on data (`PING`, `REPLCONF GETACK`).
-    /// The caller is inside the barrier.
+    /// Appends a control command (`PING`, `REPLCONF GETACK`). The caller is inside the barrier.
     fn append_signal(&self, words: &[&[u8]]) {
         if self.wants_writes() {
             let mut batch = Batch::new();
-            // In whatever database the stream is; 0 if it is in none.
+            // Stay in the selected database, or use 0 if there is none.
             let db = self.log.db().unwrap_or(0);
             batch.command(db, Target::Barrier, words.iter().copied());
             self.log.append_signal(&batch);
@@ -250,15 +247,15 @@ impl Replication {
         }
     }
 
-    /// Where the log is, if it records. The caller holds the worker barrier.
+    /// The log position, if the log is active. The caller holds the worker barrier.
     pub(crate) fn point(&self) -> Option<StreamPoint> {
         self.log.point()
     }
 
-    /// The data set was read from disk and stood there in a stream. Nothing is executed yet.
+    /// Restores the replication position loaded from disk, before any command runs.
     ///
-    /// A replica goes on from there. A master, too, lets others go on up to there, but not beyond: it
-    /// may have written more in its last run, which they know under the old name.
+    /// A replica resumes from there. A master accepts partial resyncs only up to there, since
+    /// replicas may hold later writes from its previous run under the old ID.
     pub(crate) fn came_back(&self, stream: StreamAux, is_master: bool) {
         self.log.restart(stream.id, stream.offset, stream.db);
         if is_master {
@@ -268,18 +265,18 @@ impl Replication {
         self.following.store(!is_master, Ordering::Release);
     }
 
-    /// Which shard's history the data are, and the newest epoch in it, if sentinels manage the shard.
+    /// The data's shard and newest epoch, if sentinels manage the shard.
     pub(crate) fn history(&self) -> Option<(ShardId, Epoch)> {
         *self.history.lock()
     }
 
-    /// Says which shard's history the data are.
+    /// Sets the data's shard and epoch.
     pub(crate) fn set_history(&self, history: Option<(ShardId, Epoch)>) {
         *self.history.lock() = history;
     }
 
-    /// The same from the control plane, which may not know yet of a data set that has just been replaced. Data keep their
-    /// history while the node waits for those of another shard.
+    /// Updates the shard and epoch from the control plane, which may be unaware of a recent full
+    /// sync. The old value stays while the node waits for another shard's data.
     pub(crate) fn advance_history(&self, next: Option<(ShardId, Epoch)>) {
         let mut history = self.history.lock();
         let stays = history.zip(next).is_some_and(|((shard, epoch), (to, at))| {
@@ -290,18 +287,18 @@ impl Replication {
         }
     }
 
-    /// Whether others have, or had, the same stream.
+    /// Whether any other node has or had this stream.
     pub(crate) fn is_shared(&self) -> bool {
         self.is_following() || self.counters.any.load(Ordering::Relaxed)
     }
 
-    /// Asks the replicas how far they are.
+    /// Requests an acknowledgement from all replicas.
     pub(crate) fn ask_for_acks(&self) {
         self.append_signal(&[b"REPLCONF", b"GETACK", b"*"]);
     }
 
-    /// Reads the log from this instant on, for a file whose data set is a snapshot of it; a master
-    /// records from now on, if it did not. The caller is inside an action of the barrier.
+    /// Attaches a reader at the log's end for the AOF, activating the log on a master. Call inside
+    /// a barrier action.
     pub(crate) fn read_on(&self, new_id: ReplId) -> (LogReader, StreamPoint) {
         let is_master = !self.is_following();
         if is_master {
@@ -311,17 +308,17 @@ impl Replication {
         self.log.attach_at_end(is_master)
     }
 
-    /// Reads the log batch by batch from this instant on. The caller is inside an action of the barrier.
+    /// Attaches a frame reader at the log's end. Call inside a barrier action.
     pub(crate) fn read_frames(&self) -> FrameReader {
         FrameReader::attach(&self.log)
     }
 
-    /// The same point, for who reads already.
+    /// Marks the log's end for a snapshot whose reader is already attached.
     pub(crate) fn mark_end(&self) -> StreamPoint {
         self.log.mark_end(!self.is_following())
     }
 
-    /// What of the log only concerns those who follow.
+    /// Collects the ranges of control commands between two offsets.
     pub(crate) fn signals(
         &self,
         from: ReplOffset,
@@ -336,13 +333,13 @@ impl Replication {
         self.log.end()
     }
 
-    /// Memory that the log holds, for replicas and for those that may come back.
+    /// Memory used by the log, including the backlog.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.log.status().memory_bytes
     }
 
-    /// Memory beside the `backlog` that the settings ask for: what replicas have not read or their sockets have
-    /// not taken, and room for more.
+    /// Memory beyond the configured `backlog`: data not yet read by or sent to replicas, and spare
+    /// capacity.
     pub(crate) fn bytes_beyond(&self, backlog: u64) -> u64 {
         let log = self.log.status();
         let unwritten = self.replicas.all().iter().map(|replica| replica.unwritten()).sum::<u64>();
@@ -354,55 +351,55 @@ impl Replication {
         self.full_syncs.is_running()
     }
 
-    /// How often replicas were synchronised.
+    /// The sync counters.
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Takes changed settings over.
+    /// Applies changed settings.
     pub(crate) fn on_settings(&self, settings: &Settings) {
         self.log.set_retention(retention(settings));
     }
 
-    /// Whether this node follows a master, or is told to.
+    /// Whether this node is, or is becoming, a replica.
     pub(crate) fn is_following(&self) -> bool {
         self.following.load(Ordering::Acquire)
     }
 
-    /// As a replica: how old what is here may be. None before it has had its master's data.
+    /// As a replica: the staleness of the data, or `None` before the first sync.
     pub(crate) fn age(&self) -> Option<Millis> {
         self.link.was_synchronised().then(|| self.link.staleness())
     }
 
-    /// As a replica: whether the link to the master is up, so that what is here is not stale.
+    /// As a replica: whether the link to the master is up.
     pub(crate) fn is_in_sync(&self) -> bool {
         self.link.is_up()
     }
 
-    /// As a replica: whether a new data set comes; the old one is served meanwhile.
+    /// As a replica: whether a full sync is in progress. The old data is served in the meantime.
     pub(crate) fn is_receiving(&self) -> bool {
         self.link.phase() == LinkPhase::Syncing
     }
 
-    /// As a replica: how old what is here may be.
+    /// As a replica: an upper bound on the age of the data.
     pub(crate) fn staleness(&self) -> Millis {
         self.link.staleness()
     }
 
-    /// As a master: whether so many replicas follow closely as the settings ask for.
+    /// As a master: whether `min-replicas-to-write` is satisfied.
     pub(crate) fn has_good_replicas(&self, settings: &Settings) -> bool {
         let good = self.replicas.good(settings.min_replicas_max_lag);
         good >= settings.min_replicas_to_write as usize
     }
 
-    // --- what the control plane orders and asks
+    // --- control plane interface
 
-    /// Who is told of acknowledgements, lease pings and the state of the link.
+    /// Sets the receiver of acknowledgements, lease pings and link state changes.
     pub(crate) fn set_event_sink(&self, sink: EventSink) {
         *self.events.write() = Some(sink);
     }
 
-    /// From now on sentinels decide whom the node follows.
+    /// Puts the node's role under the sentinels' control.
     pub(crate) async fn manage(&self, node: &Node) {
         let new_id = random_id();
         node.barrier
@@ -414,8 +411,8 @@ impl Replication {
             .await;
     }
 
-    /// Sentinels decide no more: the node is a master from now on, or follows this one. What was executed has been
-    /// answered, and nothing is being executed.
+    /// Leaves the sentinels' control, as a master or as a replica of `master`. All replies must
+    /// have been sent, and no command may be running.
     pub(crate) async fn release(&self, node: &Node, master: Option<(String, u16)>) {
         *self.us.lock() = None;
         *self.events.write() = None;
@@ -426,7 +423,7 @@ impl Replication {
                 commands::replicate_from(node, host, port).await;
             }
             None => {
-                // Before it may write: what it executes has to enter the log.
+                // Do this before allowing writes, so that they are logged.
                 self.end_following(node).await;
                 commands::note_master(node, "");
                 node.barrier.run(|| node.role.release(true)).await;
@@ -440,19 +437,19 @@ impl Replication {
         }
     }
 
-    /// The name of the present history, and how far the log goes (a replica's: applied).
+    /// The current replication ID and log offset (on a replica, the applied offset).
     pub(crate) fn data_plane(&self) -> (ReplId, ReplOffset) {
         let resume = self.log.resume();
         (resume.id, resume.next)
     }
 
-    /// Offset after the last command about data.
+    /// Offset after the last data change.
     pub(crate) fn written(&self) -> ReplOffset {
         self.log.written()
     }
 
-    /// Follows a master of a managed shard. Gives the end of the log at the moment from which
-    /// nothing of this node's own is appended any more.
+    /// Replicates from the master of a managed shard. Returns the offset at which local appends
+    /// stopped.
     pub(crate) async fn follow(&self, node: &Node, order: FollowOrder) -> ReplOffset {
         let member = |member: slotward_topology::Member| Member {
             node: member.node,
@@ -464,14 +461,14 @@ impl Replication {
         self.begin_following(node, Order { host: order.host, port: order.port, members }).await
     }
 
-    /// Stops following; what was received is applied first. As a master: returns once nothing is
-    /// being executed (the caller has seen to it that nothing begins). Replicas keep their links.
+    /// Stops replicating, after applying the data received. On a master, waits for running
+    /// commands; the caller prevents new ones. Replicas stay connected.
     pub(crate) async fn halt(&self, node: &Node) {
         self.link.halt().await;
         node.barrier.run(|| ()).await;
     }
 
-    /// Makes this node the master of what it holds, in a new epoch. Links of older epochs end.
+    /// Promotes this node in a new epoch, and closes links of older epochs.
     pub(crate) async fn become_master(
         &self,
         node: &Node,
@@ -481,13 +478,13 @@ impl Replication {
         let us = Member { node: us.node, incarnation: us.incarnation, epoch };
         *self.us.lock() = Some(us);
         self.end_following(node).await;
-        // What is here already, others of the shard may lack.
+        // Other members may lack the existing data.
         let end = self.offset();
         self.ends.get_or_init(|| SlotEnds::new(end)).note(None, end);
         self.replicas.kick();
     }
 
-    /// Makes this node a master of nothing, in no shard.
+    /// Leaves the shard and becomes an unassigned master.
     pub(crate) async fn detach(&self, node: &Node) {
         *self.us.lock() = None;
         self.end_following(node).await;
@@ -499,12 +496,12 @@ impl Replication {
         self.replicas.ping(ping);
     }
 
-    /// Answers the master on the link: an acknowledgement that is also a promise.
+    /// Sends the master a lease acknowledgement, which carries a promise.
     pub(crate) fn answer_master(&self, ack: &LeaseAck) {
         self.link.answer(ack);
     }
 
-    /// No replica has been here for long: a master that records for replicas alone ceases to.
+    /// Frees the backlog after `repl-backlog-ttl`, if only replicas needed the log.
     async fn forget_backlog(&self, node: &Node) {
         let is_for_replicas = || {
             !self.is_following()
@@ -527,9 +524,10 @@ impl Replication {
         tracing::info!("Replication backlog freed: no replicas for repl-backlog-ttl seconds.");
     }
 
-    // --- following and not
+    // --- role changes
 
-    /// A transaction has the node follow somebody, or nobody, once it is over: it is told so from now on.
+    /// Reports the node as a replica immediately when a transaction has deferred a
+    /// `REPLICAOF host port`.
     fn announce(&self, follows: bool) {
         if follows {
             self.following.store(true, Ordering::Release);
@@ -538,13 +536,13 @@ impl Replication {
 
     async fn begin_following(&self, node: &Node, order: Order) -> ReplOffset {
         self.following.store(true, Ordering::Release);
-        // From here on nothing of this node's own is appended.
+        // Stop appending local writes.
         let stopped = || {
             self.wanted.store(false, Ordering::SeqCst);
             self.log.end()
         };
         let end = node.barrier.run(stopped).await;
-        // A replica of a managed shard has to shake hands anew, in the new epoch.
+        // In a managed shard, replicas must handshake again in the new epoch.
         if order.members.is_some() {
             self.replicas.kick();
         }
@@ -560,7 +558,8 @@ impl Replication {
                 let was_following = self.following.swap(false, Ordering::AcqRel);
                 if was_following {
                     self.log.promote(new_id);
-                    // Replicas learn the new name by asking to go on under the old one, before anything is written.
+                    // Replicas reconnect with the old ID and learn the new one before anything is
+                    // written.
                     self.replicas.kick();
                 }
                 if node.aof.phase() != Phase::Off {
@@ -572,7 +571,7 @@ impl Replication {
     }
 }
 
-/// Starts what runs beside the workers' connections: the link to a master, signs of life.
+/// Starts the background tasks: the link to the master, and replica pings.
 pub(crate) fn start(node: &Arc<Node>) {
     node.spawn_on_applier(follower::manage);
     node.spawn_on_applier(session::keep_alive);

@@ -1,14 +1,14 @@
-//! How long a replica waits before it tries its master again.
+//! Exponential backoff for reconnecting to the master.
 
 use std::time::Duration;
 
-/// After a link that broke: the first pause, and the longest.
+/// Initial and maximum delay after a link failure.
 const BREAK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// After a master sent what this node cannot take. The next attempt costs the master a whole data set, and may
-/// end in the same way.
+/// Initial and maximum delay after rejecting the master's data. Each retry costs the master a full
+/// sync and may fail the same way.
 const REFUSAL: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3600));
 
-/// The pauses to come.
+/// The next delay for each kind of failure.
 #[derive(Debug)]
 pub(super) struct Pace {
     after_break: Duration,
@@ -22,7 +22,8 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// The link broke. `was_up` says whether it had come so far, `took` how long the attempt was.
+    /// The delay after a link failure. `was_up` is whether it reached streaming; `took` is the
+    /// attempt's duration.
     pub(super) fn after_break(&mut self, was_up: bool, took: Duration) -> Duration {
         if was_up || took > BREAK.1 {
             self.after_break = BREAK.0;
@@ -30,7 +31,7 @@ impl Pace {
         doubled(&mut self.after_break, BREAK.1)
     }
 
-    /// The master sent what this node cannot take, after the link had been up for so long.
+    /// The delay after rejecting the master's data, given the link's uptime.
     pub(super) fn after_refusal(&mut self, up_for: Duration) -> Duration {
         if up_for > self.after_refusal {
             self.after_refusal = REFUSAL.0;
@@ -39,7 +40,7 @@ impl Pace {
     }
 }
 
-/// This pause; the next one is twice as long.
+/// Returns the current delay and doubles it, up to `longest`.
 fn doubled(pause: &mut Duration, longest: Duration) -> Duration {
     let now = *pause;
     *pause = (now * 2).min(longest);

@@ -1,7 +1,7 @@
-//! A replica that follows this node: its synchronisation, then the log as it grows.
+//! The master's side of a replica's link: the initial sync, then streaming the log.
 //!
-//! Runs as a task on the worker that had the connection. The log wakes it at most once per batch of
-//! commands; it copies what is there and writes it.
+//! Runs as a task on the connection's worker. The log wakes it at most once per batch of commands,
+//! and it sends all new bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -36,32 +36,32 @@ use crate::replication::bulk::Outbound;
 use crate::replication::snapshot::{Body, Chunk, Started, new_mark};
 use crate::services::clients::mark;
 
-/// How much of the log is copied and written at a time.
+/// Maximum log bytes copied and written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Of a data set, so much is written before the worker's other connections have their turn.
+/// RDB bytes written before yielding to the worker's other connections.
 const PIECE_BYTES: usize = 64 << 10;
-/// A replica says little; this much unread would be no replica.
+/// Maximum unparsed input. Replicas send only short commands.
 const INPUT_BYTES_MAX: usize = 64 << 10;
-/// What a busy worker's other connections change in this time is written together: to wake a replica takes longer than
-/// to copy short commands.
+/// Window for coalescing writes on a busy worker. Waking a replica costs more than copying short
+/// commands.
 const TOGETHER: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
-/// How long a replica that wanted no more than a data set may take to read its end.
+/// Timeout for an RDB-only replica to finish reading and close.
 const PARTING: Duration = Duration::from_secs(10);
 
-/// How far a replica's synchronisation is.
+/// The sync state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Its snapshot is awaited, or comes as it is made.
+    /// Waiting for the snapshot, or receiving it as it is generated.
     Waiting,
-    /// Its snapshot is complete, and is sent.
+    /// Receiving a completed snapshot.
     Sending,
-    /// It gets the log as it grows.
+    /// Streaming the log.
     Online,
 }
 
 impl State {
-    /// The word in `INFO`.
+    /// The state as shown in `INFO`.
     pub(crate) fn word(self) -> &'static str {
         match self {
             State::Waiting => "wait_bgsave",
@@ -71,23 +71,23 @@ impl State {
     }
 }
 
-/// What the rest of the node knows of one replica.
+/// Shared state of one connected replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
     client_id: u64,
-    /// What it said of itself.
+    /// The replica's `REPLCONF` options.
     pub(crate) peer: Peer,
-    /// The address it is shown with.
+    /// The displayed address.
     pub(crate) ip: String,
-    /// Whether it goes on after its data set and says how far it is: not every tool that copies does.
+    /// Whether it streams and acknowledges after the RDB. Some backup tools do not.
     pub(crate) follows: bool,
     state: AtomicU8,
     acked: AtomicU64,
-    /// What it has on disk, plus 1; 0 if it keeps nothing there.
+    /// The fsynced offset plus 1; 0 if it has no AOF.
     durable: AtomicU64,
-    /// When it last acknowledged, by the steady clock.
+    /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
-    /// The buffer from which its socket is written.
+    /// Capacity of its output buffer.
     unwritten: AtomicU64,
     /// The master's clock and lease that are to be sent next.
     ping: Mutex<Option<(u64, u64)>>,
@@ -96,7 +96,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// How far its synchronisation is.
+    /// The sync state.
     pub(crate) fn state(&self) -> State {
         match self.state.load(Ordering::Acquire) {
             0 => State::Waiting,
@@ -109,17 +109,17 @@ impl Replica {
         self.state.store(state as u8, Ordering::Release);
     }
 
-    /// What it has acknowledged.
+    /// The acknowledged offset.
     pub(crate) fn acked(&self) -> ReplOffset {
         ReplOffset(self.acked.load(Ordering::Acquire))
     }
 
-    /// Memory for what is being sent to it.
+    /// Memory used by its output buffer.
     pub(crate) fn unwritten(&self) -> u64 {
         self.unwritten.load(Ordering::Relaxed)
     }
 
-    /// What it has on disk, if it keeps anything there.
+    /// The fsynced offset, if it has an AOF.
     fn durable(&self) -> Option<ReplOffset> {
         self.durable.load(Ordering::Acquire).checked_sub(1).map(ReplOffset)
     }
@@ -144,7 +144,7 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// All of them, in order of arrival.
+    /// All replicas, in connection order.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
         self.known.read().clone()
     }
@@ -155,17 +155,17 @@ impl Replicas {
         replicas
     }
 
-    /// How many are online and were heard of within so many seconds.
+    /// Number of online replicas that acknowledged within `lag_seconds_max`.
     pub(crate) fn good(&self, lag_seconds_max: u64) -> usize {
         self.online().iter().filter(|replica| replica.lag_seconds() <= lag_seconds_max).count()
     }
 
-    /// How many have acknowledged the offset.
+    /// Number of replicas that have acknowledged the offset.
     pub(crate) fn count_acked(&self, offset: ReplOffset) -> usize {
         self.online().iter().filter(|replica| replica.acked() >= offset).count()
     }
 
-    /// How many have said that they have the offset on disk.
+    /// Number of replicas that have fsynced the offset.
     pub(crate) fn count_durable(&self, offset: ReplOffset) -> usize {
         self.online().iter().filter(|replica| replica.durable() >= Some(offset)).count()
     }
@@ -175,7 +175,7 @@ impl Replicas {
         &self.acked
     }
 
-    /// Ends all links; the replicas come back and are told what has changed.
+    /// Disconnects all replicas, forcing a new handshake.
     pub(crate) fn kick(&self) {
         for replica in self.known.read().iter() {
             replica.kicked.store(true, Ordering::Release);
@@ -225,12 +225,12 @@ impl Replicas {
     }
 }
 
-/// What a replica asked for.
+/// A replica's sync request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request {
-    /// Where it wants to go on.
+    /// The position for a partial resync.
     pub(crate) resume: Option<Resume>,
-    /// It said `PSYNC`: it is told which kind of synchronisation it gets, and acknowledges.
+    /// The replica sent `PSYNC`, so it expects a sync type reply and sends acknowledgements.
     pub(crate) psync: bool,
 }
 
@@ -245,13 +245,16 @@ enum Ended {
     Refused(String),
     #[error("the role of this node has changed")]
     Kicked,
-    #[error("nothing was heard of the replica for too long")]
+    #[error("the replica timed out")]
     Silent,
     #[error("the replica fell too far behind")]
     Behind,
-    #[error("the replica sent what is no command")]
+    #[error("the replica sent an invalid command")]
     Nonsense,
-    #[error("Replica generated a reply to command '{0}', disconnecting it: it is there to listen")]
+    #[error(
+        "Replica generated a reply to command '{0}', disconnecting it: this command is not \
+        allowed on a replication link"
+    )]
     Talkative(String),
     #[error("the snapshot failed: {0}")]
     Snapshot(String),
@@ -272,7 +275,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
     tracing::info!(
         replica = replica.ip,
         port = replica.peer.listening_port,
-        "a replica asks to be synchronised"
+        "a replica requested a sync"
     );
     let mut session = Session {
         node: node.clone(),
@@ -300,21 +303,21 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
     if !node.replication.replicas.is_any_waiting() {
         node.replication.full_syncs.stop();
     }
-    // Before the connection is closed, which the replica may take for the end of this process.
+    // Report this before closing the connection, which the replica may mistake for a crash.
     if let Some(member) = replica.peer.member.filter(|_| !closed_there) {
         let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         node.replication.tell(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
     }
 }
 
-/// The first comes after a period: a replica hears how it is synchronised before it hears signs of life.
+/// The first tick is delayed, so that the sync reply precedes any keepalive.
 fn ticks() -> Interval {
     let mut ticks = interval_at(Instant::now() + TICK, TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
-/// What was received of the replica and not understood yet.
+/// Unparsed input from the replica.
 struct Input {
     buffer: Vec<u8>,
     decoder: CommandDecoder,
@@ -328,12 +331,12 @@ struct Session {
     input: Input,
     /// Whether the replica has acknowledged anything on this link.
     has_acked: bool,
-    /// What it was asked to acknowledge at once, and when, if clients wait for that.
+    /// The offset and time of the last acknowledgement request, if clients wait for it.
     asked: Option<(ReplOffset, Instant)>,
     ticks: Interval,
 }
 
-/// What a turn of the loop found.
+/// An event in the streaming loop.
 enum Event {
     Received,
     Writable,
@@ -354,7 +357,7 @@ impl Session {
                     "+CONTINUE\r\n".to_owned()
                 };
                 self.say(line.as_bytes()).await?;
-                tracing::info!(replica = self.replica.ip, "the replica goes on where it left off");
+                tracing::info!(replica = self.replica.ip, "accepted a partial resync");
                 reader
             }
             None => {
@@ -371,14 +374,14 @@ impl Session {
         self.stream(reader).await
     }
 
-    /// Refuses whoever this node cannot serve.
+    /// Rejects the replica if this node cannot serve it.
     async fn admit(&mut self) -> Result<(), Ended> {
         let replication = &self.node.replication;
         let refusal = if replication.is_following() && !replication.is_in_sync() {
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
             let ours = *replication.us.lock();
-            // The epoch may have changed since the replica presented itself.
+            // The epoch may have changed since the replica's `REPLCONF`.
             let stale = self
                 .replica
                 .peer
@@ -438,7 +441,7 @@ impl Session {
                 let mut spooled = std::pin::pin!(spooled);
                 let spool = self.keep_alive_until(spooled.as_mut()).await?;
                 let (file, len) = spool
-                    .map_err(|_| "its thread ended".to_owned())
+                    .map_err(|_| "its thread exited".to_owned())
                     .and_then(|spool| spool)
                     .map_err(Ended::Snapshot)?;
                 self.replica.set_state(State::Sending);
@@ -457,7 +460,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a data set as the replica asked for it (`rdb-filter-only`): there is nothing to wait for.
+    /// Sends an RDB without keys (`rdb-filter-only`), which is ready immediately.
     async fn without_keys(&mut self) -> Result<LogReader, Ended> {
         let node = self.node.clone();
         let mut prepared = Prepared::new(&node, Arc::default());
@@ -481,14 +484,10 @@ impl Session {
         Ok(reader)
     }
 
-    /// The replica has what it wanted, and hears that nothing follows. The socket goes when it has read so far:
-    /// a connection that is closed with something of the replica's in it is reset, and takes what is under way
-    /// with it.
+    /// Half-closes the link of an RDB-only replica and waits for it to close. Closing with unread
+    /// input would reset the connection and lose in-flight data.
     async fn part(&mut self) -> Result<(), Ended> {
-        tracing::info!(
-            replica = self.replica.ip,
-            "the replica has the data set, and wants no more"
-        );
+        tracing::info!(replica = self.replica.ip, "RDB-only transfer complete, closing the link");
         let Some(socket) = self.detached.stream.plain_socket() else { return Ok(()) };
         SockRef::from(&socket).shutdown(std::net::Shutdown::Write)?;
         match timeout(PARTING, self.until_closed()).await {
@@ -497,7 +496,7 @@ impl Session {
         }
     }
 
-    /// Passes over what the replica still says.
+    /// Drains the replica's input until it disconnects.
     async fn until_closed(&mut self) -> Ended {
         loop {
             if let Err(error) = self.detached.stream.readable().await {
@@ -509,7 +508,7 @@ impl Session {
         }
     }
 
-    /// The next piece of the data set, unless more of the log has gathered meanwhile than may wait.
+    /// The next RDB chunk. Fails if the log has exceeded the replica's lag limit in the meantime.
     async fn next_chunk(
         &mut self,
         chunks: &mut mpsc::Receiver<Chunk>,
@@ -574,7 +573,7 @@ impl Session {
         }
     }
 
-    /// Waits for something that takes its time, with empty lines that keep the link alive.
+    /// Awaits a slow operation while sending empty lines as keepalives.
     async fn keep_alive_until<T>(
         &mut self,
         mut awaited: Pin<&mut impl Future<Output = T>>,
@@ -589,7 +588,7 @@ impl Session {
                 }
                 () = self.replica.notify.notified() => self.check_kicked()?,
                 _ = self.ticks.tick() => {
-                    // A node that stands still gives no sign of life.
+                    // A node stalled in the barrier must not send keepalives.
                     drop(self.detached.worker.participant.enter());
                     self.say(b"\n").await?;
                 }
@@ -597,13 +596,13 @@ impl Session {
         }
     }
 
-    /// A replica looks for the mark at the end of what it has; anything behind it would hide it. Its first
-    /// acknowledgement says that it has found it.
+    /// Waits for the first acknowledgement before streaming. A replica looks for the EOF marker at
+    /// the end of its input, so further bytes would hide it.
     async fn wait_for_ack(&mut self) -> Result<(), Ended> {
         if self.replica.peer.data_set_only {
             return Ok(());
         }
-        // Loading takes as long as it takes; meanwhile the replica sends empty lines.
+        // Loading has no time limit as long as the replica sends keepalives.
         let mut heard = Instant::now();
         while !self.has_acked {
             let stream = &self.detached.stream;
@@ -649,7 +648,7 @@ impl Session {
         }
     }
 
-    /// Takes what is to be sent next: first the clock, then what the log has more.
+    /// Fills the output buffer: any pending stamp, then new log bytes.
     fn fill(
         &mut self,
         reader: &mut LogReader,
@@ -671,7 +670,8 @@ impl Session {
         }
         let frame = framed.then(|| begin_stream_frame(out));
         let read = reader.read(CHUNK_BYTES, out).map_err(|_| Ended::Behind)?;
-        // What a new history begins with must not reach a replica that knows the old one only: it could not go on.
+        // Bytes of a new history must not reach a replica that has only the old ID, or it could not
+        // resume.
         self.check_kicked()?;
         if let Some(begin) = frame {
             end_stream_frame(out, begin);
@@ -685,8 +685,8 @@ impl Session {
         Ok(())
     }
 
-    /// While clients wait for an acknowledgement that is on its way, what others change gathers for the next one, until
-    /// this moment at most (and the next tick of the runtime's timer, which counts milliseconds).
+    /// While an acknowledgement is outstanding, new writes are batched for the next one. Returns
+    /// the deadline, which the runtime's timer rounds up to a millisecond.
     fn gathers_until(&self, reader: &LogReader) -> Option<Instant> {
         let (upto, at) = self.asked?;
         let until = at + TOGETHER;
@@ -725,7 +725,7 @@ impl Session {
 
     fn check_lag(&self, reader: &LogReader, over_since: &mut Option<Instant>) -> Result<(), Ended> {
         let silent = Duration::from_secs(self.replica.lag_seconds()) > self.silence_max();
-        // One that said SYNC is no replica that acknowledges.
+        // A `SYNC` client sends no acknowledgements.
         if self.request.psync && silent {
             return Err(Ended::Silent);
         }
@@ -733,7 +733,7 @@ impl Session {
             let settings = &self.node.live.load().settings;
             (settings.client_output_buffer_limit.replica, settings.repl_backlog_size)
         };
-        // One that came back could have as much.
+        // A partial resync may legitimately start a whole backlog behind.
         if limit.soft_bytes == 0 || reader.lag_bytes() <= limit.soft_bytes.max(backlog_bytes) {
             *over_since = None;
             return Ok(());
@@ -751,7 +751,7 @@ impl Session {
 
     // --- the socket
 
-    /// Writes all of this, unless the replica takes nothing for too long.
+    /// Writes all bytes. Fails if the replica accepts nothing for `repl-timeout`.
     async fn say(&self, bytes: &[u8]) -> Result<(), Ended> {
         let mut left = bytes;
         while !left.is_empty() {
@@ -766,7 +766,7 @@ impl Session {
         Ok(())
     }
 
-    /// Writes what the socket takes at once.
+    /// Writes without blocking.
     fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
         let written = try_write(&self.detached.stream, bytes)?;
         self.on_written(written);
@@ -778,7 +778,7 @@ impl Session {
         self.node.stats.rare.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Reads what has arrived and takes acknowledgements out of it.
+    /// Reads available input and processes its acknowledgements.
     fn receive(&mut self) -> Result<(), Ended> {
         let mut chunk = [0; 4096];
         loop {
@@ -821,7 +821,7 @@ impl Session {
 
     fn on_command(&mut self, args: Args<'_>) -> Result<(), Ended> {
         if args.is_empty() {
-            // A sign of life.
+            // A keepalive.
             return Ok(());
         }
         let table = &self.node.commands;
@@ -832,12 +832,12 @@ impl Session {
             }
             _ => return Err(Ended::Talkative("unknown".to_owned())),
         }
-        // What it presented itself with holds for the whole link.
+        // Handshake options cannot change during the link.
         let mut peer = self.replica.peer.clone();
         let Replconf::Ack { offset, stamp, durable } = peer.on_replconf(args.from(1), None) else {
             return Ok(());
         };
-        // More than there is would count for writes still to come.
+        // An offset beyond the log's end would acknowledge future writes.
         let offset = offset.min(self.node.replication.log.end());
         self.has_acked = true;
         self.replica.acknowledge(offset);
@@ -851,7 +851,7 @@ impl Session {
         let held = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
         self.node.in_sync.on_ack(epoch, from, held);
         if let Some(sent) = stamp {
-            // A replica whose disk takes nothing lags, and leaves the in-sync set.
+            // A replica with a stalled disk lags, and leaves the in-sync set.
             let has_log = self.replica.durable().is_some();
             let offset =
                 if has_log && self.node.in_sync.is_used(&self.node) { held } else { offset };
@@ -862,8 +862,8 @@ impl Session {
     }
 }
 
-/// The worker's other connections have their turns, and what they are about to change leaves with it: one turn if clients
-/// wait for the replica, and none if more came in the last one than has left since.
+/// Yields so that other connections' writes are coalesced into the next send. Yields only once if
+/// clients wait for the replica, and not at all if a large lag is growing.
 async fn leave_turns(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
     let is_near = |lag| lag < CHUNK_BYTES as u64;
     let mut lag = reader.lag_bytes();
@@ -895,7 +895,7 @@ fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
-/// Tells replicas that this master lives, in the stream itself, so that chained ones hear it too.
+/// Appends periodic `PING`s to the stream, so that they also reach sub-replicas.
 pub(crate) async fn keep_alive(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let mut ticks = ticks();

@@ -1,8 +1,8 @@
-//! Full synchronisations: one snapshot for all replicas that ask for one at about the same time.
+//! Full syncs: replicas that request one at about the same time share a snapshot.
 //!
-//! Replicas that can take a data set of unknown length get it as it is made; for the others it is
-//! written to a file first. What the former are too slow for goes through a file, too, before it fills
-//! the memory.
+//! Replicas that support an EOF marker get the RDB as it is generated; for the others it is spooled
+//! to a file first. If streaming replicas are slow enough to cause memory pressure, the rest spills
+//! to a file too.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -21,31 +21,31 @@ use crate::platform::clock;
 use crate::platform::random::{random_bytes, random_id};
 use crate::platform::threads::stand_back;
 
-/// Chunks that a slow replica may be behind the walk; then the walk waits for it.
+/// Chunks queued per replica before the walk blocks.
 const CHUNKS_AHEAD: usize = 8;
-/// Between two looks whether the slowest replica takes more.
+/// Poll interval while waiting for the slowest replica.
 const PAUSE: Duration = Duration::from_millis(1);
-/// How much of what went through a file is sent at a time.
+/// Chunk size for sending spilled data.
 const SPILLED_CHUNK_BYTES: usize = 256 << 10;
-/// Below this many keys a data set is quickly sent: nobody waits for other replicas.
+/// Below this key count a full sync is quick, so the default delay is skipped.
 const KEYS_WORTH_WAITING: u64 = 1_000_000;
-/// The delay, in seconds, of settings that say nothing about it.
+/// The default `repl-diskless-sync-delay`, in seconds.
 const DELAY_BY_ITSELF: u64 = 5;
-/// Between two looks whether it is time to begin.
+/// Poll interval during the delay.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
-/// One piece of the data set, or why there will be no more.
+/// An RDB chunk, or the error that ended the snapshot.
 pub(super) type Chunk = Result<Arc<Vec<u8>>, String>;
 /// The whole data set in a file, and its length.
 type Spool = Result<(Arc<File>, u64), String>;
 
 /// How a replica gets its data set.
 pub(crate) enum Body {
-    /// As it is made; the mark tells its end.
+    /// Streamed as it is generated, and terminated by a marker.
     Marked {
         /// Forty random characters.
         mark: [u8; 40],
-        /// The pieces.
+        /// The RDB chunks.
         chunks: mpsc::Receiver<Chunk>,
     },
     /// In a file, once that is complete.
@@ -54,7 +54,7 @@ pub(crate) enum Body {
 
 /// A snapshot that has begun.
 pub(crate) struct Started {
-    /// Where it stands in the stream.
+    /// The snapshot's position in the stream.
     pub(crate) point: StreamPoint,
     /// Reads the stream from there.
     pub(crate) reader: LogReader,
@@ -77,10 +77,10 @@ pub(crate) struct FullSyncs {
 }
 
 impl FullSyncs {
-    /// Waits for a snapshot with whoever else does.
+    /// Waits for the next snapshot, shared with other waiting replicas.
     ///
     /// # Errors
-    /// When it could not be begun.
+    /// If the snapshot could not be started.
     pub(crate) async fn join(
         &self,
         node: &Arc<Node>,
@@ -105,18 +105,18 @@ impl FullSyncs {
         !self.running.lock().is_empty()
     }
 
-    /// Nobody wants what is being made any more.
+    /// Cancels all running snapshots.
     pub(super) fn stop(&self) {
         self.running.lock().iter().for_each(|progress| progress.stop());
     }
 
-    /// Whether somebody waits who gets the data set in a file. As in Redis, that is begun at once: old tools do not
-    /// expect to be kept waiting for the first line.
+    /// Whether a waiting replica needs a spooled RDB. As in Redis, that starts immediately: old
+    /// tools expect a prompt first line.
     fn has_hurry(&self) -> bool {
         self.waiting.lock().iter().any(|waiting| !waiting.takes_mark)
     }
 
-    /// How many wait for the next one and are still there.
+    /// Number of connected replicas waiting for the next snapshot.
     fn waiting_count(&self) -> usize {
         self.waiting.lock().iter().filter(|waiting| !waiting.start.is_closed()).count()
     }
@@ -130,7 +130,7 @@ fn is_to_wait(node: &Node, keys: u64, waited: Duration) -> bool {
         (settings.repl_diskless_sync_delay, settings.repl_diskless_sync_max_replicas as usize);
     let waiting = node.replication.full_syncs.waiting_count();
     let is_full = most > 0 && waiting >= most;
-    // Another snapshot costs little: by itself only a large data set is worth a delay.
+    // A second snapshot is cheap, so by default only a large data set is worth the delay.
     let is_worth_it = delay != DELAY_BY_ITSELF || keys > KEYS_WORTH_WAITING;
     settings.repl_diskless_sync
         && waiting > 0
@@ -179,13 +179,13 @@ async fn begin_together(node: Arc<Node>) {
     let mut outlets = Outlets::default();
     for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
         let body = outlets.open(waiting.takes_mark);
-        // One that has gone meanwhile is found out when nobody takes its chunks.
+        // A disconnected replica is detected when its chunk channel closes.
         let _gone = waiting.start.send(Started { point, reader, body });
     }
     let thread = std::thread::Builder::new().name("snapshot".into());
     let running = Running { node: node.clone(), progress };
     if let Err(error) = thread.spawn(move || run(&running, snapshot, outlets)) {
-        tracing::error!("cannot start the thread of a snapshot: {error}");
+        tracing::error!("cannot start the snapshot thread: {error}");
     }
 }
 
@@ -202,14 +202,14 @@ impl Drop for Running {
     }
 }
 
-/// Where the chunks go.
+/// The destinations of the RDB chunks.
 #[derive(Default)]
 struct Outlets {
     streams: Vec<mpsc::Sender<Chunk>>,
     spools: Vec<oneshot::Sender<Spool>>,
-    /// What replicas were too slow for.
+    /// The spill file for slow replicas.
     spill: Option<File>,
-    /// How many were there to the end.
+    /// Number of replicas still connected at the end.
     served: usize,
 }
 
@@ -231,7 +231,7 @@ impl Outlets {
     }
 }
 
-/// Forty characters that occur in no data set, short of a miracle.
+/// A random 40-character EOF marker, with a negligible chance of occurring in the data.
 pub(super) fn new_mark() -> [u8; 40] {
     let mut mark = [0; 40];
     for (pair, byte) in mark.chunks_exact_mut(2).zip(random_bytes::<20>()) {
@@ -240,7 +240,7 @@ pub(super) fn new_mark() -> [u8; 40] {
     mark
 }
 
-/// Walks to the end on this thread, for all who wait.
+/// Generates the snapshot on this thread, for all waiting replicas.
 fn run(running: &Running, snapshot: Snapshot, mut outlets: Outlets) {
     stand_back();
     let begun = clock::boot_now();
@@ -254,7 +254,7 @@ fn run(running: &Running, snapshot: Snapshot, mut outlets: Outlets) {
         Err(error) => {
             tracing::warn!("a snapshot for replicas failed: {error}");
             for stream in outlets.streams.drain(..) {
-                // A replica that has gone needs no reason.
+                // Ignore replicas that have disconnected.
                 let _gone = stream.blocking_send(Err(error.to_string()));
             }
             for spool in outlets.spools.drain(..) {
@@ -286,8 +286,8 @@ impl Outlets {
         Ok(bytes)
     }
 
-    /// Hands a chunk to the replicas that take them as they come, at the pace of the slowest, as long as
-    /// that keeps little in memory.
+    /// Sends a chunk to the streaming replicas at the pace of the slowest. Spills to a file once
+    /// memory pressure rises.
     fn stream(&mut self, chunk: Vec<u8>, pressure: &Pressure, dir: &str) -> io::Result<()> {
         while self.spill.is_none() && self.streams.iter().any(|stream| stream.capacity() == 0) {
             self.streams.retain(|stream| !stream.is_closed());
@@ -311,7 +311,7 @@ impl Outlets {
         self.streams.retain(|stream| stream.blocking_send(Ok(chunk.clone())).is_ok());
     }
 
-    /// Hands on what went through a file.
+    /// Sends the spilled data.
     fn stream_spilled(&mut self) -> io::Result<()> {
         let Some(mut spill) = self.spill.take() else { return Ok(()) };
         spill.seek(SeekFrom::Start(0))?;
@@ -327,7 +327,7 @@ impl Outlets {
     }
 }
 
-/// A file that has no name any more: it is gone when the last replica has it.
+/// Creates an unlinked temporary file, which is freed when the last replica is done.
 fn spool_file(dir: &str) -> io::Result<File> {
     let suffix: String = new_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
     let path = std::path::Path::new(dir).join(format!("temp-sync-{suffix}.rdb"));

@@ -1,4 +1,4 @@
-//! The master's stream: taken apart, applied, kept in our own log, acknowledged.
+//! Parses, applies, logs and acknowledges the master's stream.
 //!
 //! **Invariant:** the bytes of a unit enter the log while the slots that it has changed are still held.
 
@@ -20,9 +20,9 @@ use crate::platform::clock;
 use crate::replication::follower::{Broken, Follower, Orders, TICK};
 use crate::replication::wire::Wire;
 
-/// How much is read at a time.
+/// Size of the read buffer.
 pub(super) const READ_BYTES: usize = 256 << 10;
-/// How long a stream that is given up is drained of what has arrived.
+/// Time limit for draining received data before closing the link.
 const DRAIN: Duration = Duration::from_millis(200);
 
 /// A link whose stream is being applied.
@@ -30,18 +30,18 @@ pub(super) struct Streaming<'f> {
     pub(super) follower: &'f Follower,
     pub(super) wire: Wire,
     pub(super) parser: StreamParser,
-    /// In a managed shard: takes the stream and the clock apart.
+    /// In a managed shard, separates stamps from stream bytes.
     pub(super) frames: Option<Frames>,
     pub(super) freshness: Freshness,
-    /// The master asked how far we are when the log was here, and that was not on disk yet.
+    /// An acknowledged offset that was not durable yet. It is acknowledged again after the fsync.
     pub(super) owes: Option<ReplOffset>,
 }
 
-/// A stream that is applied ends only by breaking.
+/// Streaming ends only with an error.
 pub(super) enum Never {}
 
 impl Streaming<'_> {
-    /// Applies the stream until it breaks or another order comes.
+    /// Applies the stream until the link fails or the target changes.
     pub(super) async fn run(mut self, orders: &mut Orders) -> Result<Never, Broken> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -57,8 +57,8 @@ impl Streaming<'_> {
                 }
                 () = link.notify.notified() => {
                     let answer = link.answer.lock().take();
-                    // What was to answer an earlier master would be a promise to this one that
-                    // nobody has made (rule 8).
+                    // An acknowledgement meant for an earlier master would be a false promise to
+                    // this one (rule 8).
                     let us = self.follower.order.members.map(|(us, _)| us.epoch);
                     if let Some((_, sent)) = answer.filter(|(epoch, _)| Some(*epoch) == us) {
                         self.acknowledge(Some(sent)).await?;
@@ -88,9 +88,9 @@ impl Streaming<'_> {
         }
     }
 
-    /// Applies what has arrived and is still in the socket: it was received, so it counts.
+    /// Applies the data remaining in the socket's receive buffer.
     async fn drain(&mut self) {
-        // What came while this thread was busy, or stopped, shows when the runtime has looked at its sockets.
+        // Let the runtime poll for data that arrived while this thread was busy or stopped.
         tokio::task::yield_now().await;
         let deadline = Instant::now() + DRAIN;
         while Instant::now() < deadline {
@@ -140,9 +140,9 @@ impl Streaming<'_> {
                 }
             }
         }
-        // There was at least as much as is read at a time.
+        // A full read means that more data is probably waiting.
         let is_behind = received.len() >= READ_BYTES;
-        // The buffer serves the next read.
+        // Reuse the buffer.
         self.wire.received = received;
         self.wire.received.clear();
         match self.apply_units(is_behind).await {
@@ -171,11 +171,11 @@ impl Streaming<'_> {
         Ok(())
     }
 
-    /// Applies all whole units; whether the master asked for an acknowledgement.
+    /// Applies all complete units. Returns whether the master requested an acknowledgement.
     async fn apply_units(&mut self, is_behind: bool) -> Result<bool, Broken> {
         let (worker, node) = (&self.follower.worker, &self.follower.node);
         let mut applier = Applier::new(worker);
-        // Who keeps up needs one thread, and less of its time.
+        // While the replica keeps up, one thread suffices and uses less CPU time.
         let mut parallel = is_behind.then(|| ParallelApplier::new(worker));
         let mut applied = Applied::default();
         let mut ack_wanted = false;
@@ -211,7 +211,7 @@ impl Streaming<'_> {
                 Unapplied::check(node, &commands)?;
                 let keep = || keep_verbatim(node, &unit, Target::Barrier);
                 if commands.iter().any(|(_, argv)| script::is_script(node, *argv)) {
-                    // A master before Redis 5 sends what it was asked instead of what it did.
+                    // Masters before Redis 5 replicate scripts instead of their effects.
                     run_scripts(&mut applier, &commands, keep).await?;
                 } else {
                     applier.apply(&commands, keep).await;
@@ -225,7 +225,7 @@ impl Streaming<'_> {
         Ok(ack_wanted)
     }
 
-    /// Tells the master how far we are, with its clock as an answer to that.
+    /// Acknowledges our offset, echoing the master's stamp if given.
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), Broken> {
         let node = &self.follower.node;
         let offset = node.replication.log.end();
@@ -243,8 +243,8 @@ impl Streaming<'_> {
     }
 }
 
-/// Applies commands among which are scripts, one after the other. `after` is called before what the last one changed
-/// is let go.
+/// Applies commands that include scripts, one by one. `after` is called before the last one's locks
+/// are released.
 async fn run_scripts(
     applier: &mut Applier<'_>,
     commands: &[(DbIndex, Args<'_>)],
@@ -265,7 +265,7 @@ async fn run_scripts(
     Ok(())
 }
 
-/// Applies what stands first, as long as it is one command about one key each time; gives how many units.
+/// Applies the leading units that are single-key commands. Returns their count.
 fn apply_simple(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> usize {
     let mut simple = SmallVec::<[Simple<'_>; GROUP]>::new();
     for unit in units.iter() {
@@ -282,7 +282,7 @@ fn apply_simple(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> us
     if let Some(last) = count.checked_sub(1).and_then(|last| units.iter().nth(last)) {
         let log = &node.replication.log;
         let end = log.append_verbatim(units.bytes(0..count), last.db, Target::Barrier);
-        assert_eq!(end, last.end, "a replica's log is its master's");
+        assert_eq!(end, last.end, "a replica's log offset must match its master's");
     }
     count
 }
@@ -302,15 +302,15 @@ impl Applied {
         self.end = unit.end;
     }
 
-    /// They enter our log as they came.
+    /// Appends the bytes to our log verbatim.
     fn keep(&mut self, node: &Node) {
         let end = node.replication.log.append_verbatim(&self.bytes, self.db, Target::Barrier);
-        assert_eq!(end, self.end, "a replica's log is its master's");
+        assert_eq!(end, self.end, "a replica's log offset must match its master's");
         self.bytes.clear();
     }
 }
 
-/// The master's bytes enter our log as they came.
+/// Appends a unit's bytes to our log verbatim.
 fn keep_verbatim(node: &Node, unit: &Unit<'_>, target: Target) {
     let log = &node.replication.log;
     let end = match unit.is_signal {
@@ -320,5 +320,5 @@ fn keep_verbatim(node: &Node, unit: &Unit<'_>, target: Target) {
         }
         false => log.append_verbatim(unit.bytes(), unit.db, target),
     };
-    assert_eq!(end, unit.end, "a replica's log is its master's");
+    assert_eq!(end, unit.end, "a replica's log offset must match its master's");
 }

@@ -1,11 +1,10 @@
-//! The time in the log, for those who keep it and want to go back to a second: `PING <second>`.
+//! Timestamps in the replication log, for point-in-time recovery: `PING <second>`.
 //!
-//! The line stands before everything whose command was read in that second or later. So whoever cuts the
-//! stream there has all that was answered before the second, by this node's clock, and nothing of what was
-//! sent after it began.
+//! A timestamp precedes every command read in that second or later. A stream truncated there has
+//! every write acknowledged before that second, by this node's clock, and none sent after it began.
 //!
-//! In a cluster, `PING "slots VERSION;OWNED;IMPORTING"` precedes each such line, and the first write after the
-//! shard's slots have changed. It says which of the keys in the log count at that offset.
+//! In a cluster, `PING "slots VERSION;OWNED;IMPORTING"` precedes each timestamp, and the first
+//! write after the shard's slots change. It records which keys in the log are valid at that offset.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -15,12 +14,12 @@ use slotward_types::{Millis, UnixMillis};
 
 use super::Replication;
 
-/// Nobody wants times.
+/// Timestamps are disabled.
 const NEVER: i64 = i64::MAX;
-/// For so long a replica that becomes master goes on telling the time to those who had it of the old one.
+/// A promoted replica keeps writing timestamps for this long after its old master's last one.
 const INHERITED: Millis = Millis(60_000);
 
-/// When the time is told next.
+/// The schedule of timestamps.
 #[derive(Debug)]
 pub(super) struct Times {
     next: AtomicI64,
@@ -32,7 +31,7 @@ pub(super) struct Times {
 struct Marks {
     /// The last second in the log.
     second: i64,
-    /// The line about slots; empty outside a cluster.
+    /// The slot ownership marker; empty outside a cluster.
     slots: String,
 }
 
@@ -43,10 +42,10 @@ impl Default for Times {
 }
 
 impl Times {
-    /// Has the time told until this moment, if not for longer already.
+    /// Enables timestamps at least until `until`.
     fn want(&self, until: UnixMillis) {
         self.until.fetch_max(until.0, Ordering::AcqRel);
-        // A mark that is due at once; one that is told already is due when it was.
+        // If disabled, make a timestamp due immediately; otherwise keep the schedule.
         let _other = self.next.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
     }
 
@@ -56,8 +55,8 @@ impl Times {
         now.0 >= self.next.load(Ordering::Acquire)
     }
 
-    /// Tells the time, if nobody has done so meanwhile. Everybody who finds a mark due comes here before
-    /// appending anything.
+    /// Appends a timestamp unless another thread just did. Every writer that finds one due calls
+    /// this before its own append.
     #[cold]
     fn tell(&self, now: UnixMillis, mut append: impl FnMut(&str)) {
         let mut marks = self.turn.lock();
@@ -80,7 +79,7 @@ impl Times {
 }
 
 impl Replication {
-    /// To be called before something is appended whose command was read at `now` or earlier.
+    /// Appends a timestamp if due. Call before appending a command read at `now` or earlier.
     #[inline]
     pub(crate) fn tell_time(&self, now: UnixMillis) {
         if self.times.is_due(now) {
@@ -88,8 +87,7 @@ impl Replication {
         }
     }
 
-    /// Tells the time in the log for so long, beginning now. The caller is inside the barrier and may
-    /// append.
+    /// Enables timestamps for this duration. The caller is inside the barrier and may append.
     pub(crate) fn tell_times_for(&self, now: UnixMillis, millis: Millis) {
         self.times.want(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
         self.tell_time(now);
@@ -104,7 +102,7 @@ impl Replication {
         }
     }
 
-    /// Our master has told the time: we go on with it, should we take its place.
+    /// Records a timestamp from the master, so that this node continues them if promoted.
     pub(super) fn on_second(&self, second: i64) {
         let marks = second.saturating_mul(1000);
         self.times.want(UnixMillis(marks.saturating_add_unsigned(INHERITED.0)));

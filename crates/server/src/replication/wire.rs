@@ -1,4 +1,4 @@
-//! The socket of the link to a master, and the link as the list of clients shows it.
+//! The socket of the link to a master, and its entry in the client list.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -19,12 +19,12 @@ use crate::services::clients::{Client, mark};
 /// Longest line of a handshake.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// How long a silent master counts as one that is there.
+/// The current `repl-timeout`.
 pub(super) fn patience(node: &Node) -> Duration {
     Duration::from_secs(node.live.load().settings.repl_timeout)
 }
 
-/// The link as the list of clients has it, where it can be killed, too.
+/// The link's entry in the client list, through which it can be killed.
 struct ShownClient {
     node: Arc<Node>,
     client: Arc<Client>,
@@ -48,24 +48,24 @@ impl Drop for ShownClient {
     }
 }
 
-/// The socket, and what was read from it and not used.
+/// The socket and its unconsumed input.
 pub(super) struct Wire {
-    /// Dropped first: it names the socket.
+    /// Dropped first, since it refers to the socket's descriptor.
     client: ShownClient,
     pub(super) stream: Stream,
     pub(super) received: Vec<u8>,
-    /// Read into.
+    /// The read buffer.
     chunk: Box<[u8]>,
 }
 
 impl Wire {
-    /// Shows the connection among the clients.
+    /// Registers the connection in the client list.
     pub(super) fn new(worker: &Worker, stream: Stream) -> io::Result<Wire> {
         let client = ShownClient::enter(worker, &stream)?;
         Ok(Wire { client, stream, received: Vec::new(), chunk: vec![0; READ_BYTES].into() })
     }
 
-    /// How long a silent master counts as one that is there.
+    /// The current `repl-timeout`.
     pub(super) fn patience(&self) -> Duration {
         patience(&self.client.node)
     }
@@ -75,7 +75,7 @@ impl Wire {
         Ok(written.map_err(|_| Broken::Silent)??)
     }
 
-    /// Waits for bytes and reads them behind what there is.
+    /// Waits for bytes and appends them to `received`.
     pub(super) async fn read(&mut self) -> Result<(), Broken> {
         let begun = Instant::now();
         loop {
@@ -91,7 +91,7 @@ impl Wire {
         }
     }
 
-    /// Reads what has arrived; false if nothing has.
+    /// Reads without blocking. Returns `false` if nothing was available.
     pub(super) fn read_now(&mut self) -> Result<bool, Broken> {
         match self.stream.try_read(&mut self.chunk) {
             Ok(0) => Err(Broken::Closed),
@@ -107,7 +107,7 @@ impl Wire {
         }
     }
 
-    /// The next line, without its end.
+    /// The next line, without its terminator.
     pub(super) async fn line(&mut self) -> Result<Vec<u8>, Broken> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.received) {

@@ -1,4 +1,4 @@
-//! Which indexes there are, by their names, aliases and prefixes.
+//! The index catalog: lookup by name, alias and key prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,7 +8,7 @@ use slotward_search::Dictionaries;
 
 use super::index::SearchIndex;
 
-/// The indexes of a node. It changes in the worker barrier.
+/// A node's indexes. Modified only in the worker barrier.
 pub(super) struct Catalog {
     pub(super) indexes: BTreeMap<Box<[u8]>, Arc<SearchIndex>>,
     pub(super) aliases: BTreeMap<Box<[u8]>, Box<[u8]>>,
@@ -31,7 +31,7 @@ impl Catalog {
         self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.get(name)?))
     }
 
-    /// Adds an index, in the place of one that has its name.
+    /// Adds an index, replacing any with the same name.
     pub(super) fn insert(&mut self, index: Arc<SearchIndex>) -> Option<Arc<SearchIndex>> {
         let before = self.take(&index.name);
         let prefixes: BTreeSet<Box<[u8]>> = index.definition().prefixes.iter().cloned().collect();
@@ -71,23 +71,24 @@ impl Catalog {
                 let below = self.prefixes.range::<[u8], _>((Bound::Unbounded, end_at));
                 let (prefix, indexes) = below.into_iter().next_back()?;
                 if key.starts_with(prefix) {
-                    // Shorter ones come before it, and so do others, which begin differently.
+                    // Shorter prefixes sort before this one, interleaved with ones that do not
+                    // match.
                     bound = Some((&key[..prefix.len()], false));
                     return Some(&**indexes);
                 }
-                // One that the key begins with begins this one, too.
+                // Any remaining prefix of the key is also a prefix of this entry.
                 let common = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
                 bound = Some((&key[..common], true));
             }
         })
     }
 
-    /// Whether any index is about keys that are called so.
+    /// Whether any index covers this key.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         self.prefixes_of(key).next().is_some()
     }
 
-    /// The indexes that are about keys that are called so, each once.
+    /// The indexes that cover this key, without duplicates.
     pub(super) fn covering(&self, key: &[u8]) -> Vec<Arc<SearchIndex>> {
         let mut found: Vec<Arc<SearchIndex>> = Vec::new();
         for index in self.prefixes_of(key).flatten() {

@@ -1,4 +1,4 @@
-//! Documents, copied from where they lie: they are indexed when their slot is free again.
+//! Copies of documents, so that they can be indexed after the slot lock is released.
 
 use std::borrow::Cow;
 
@@ -6,13 +6,13 @@ use slotward_json::{Document as Json, Path, Value, ValueRef as JsonValue};
 use slotward_keyspace::ValueRef;
 use slotward_search::{Content, Definition, Document, Item, KeyType};
 
-/// What an index reads of its documents.
+/// The document fields that an index reads.
 #[derive(Debug, Clone)]
 pub(super) struct Sources {
     key_type: KeyType,
-    /// Fields of hashes or paths of JSON documents, in order.
+    /// Hash field names or JSON paths, sorted.
     names: Vec<Box<[u8]>>,
-    /// An expression of the definition may name any field.
+    /// Copy all fields, because the index's filter may refer to any.
     all: bool,
 }
 
@@ -26,7 +26,7 @@ impl Sources {
         Sources { key_type: definition.key_type, names, all }
     }
 
-    /// Copies what is read. `None` if the value is no document of this index.
+    /// Copies the needed fields. `None` if the value has the wrong type for this index.
     pub(super) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<Copied> {
         let fields = match (self.key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) if self.all => {
@@ -54,7 +54,7 @@ impl Sources {
     }
 }
 
-/// A document.
+/// An owned copy of a document's indexed fields.
 #[derive(Debug)]
 pub(super) struct Copied {
     pub(super) key: Box<[u8]>,
@@ -94,7 +94,7 @@ pub(super) fn with_dot(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// The places in a document that a path leads to. None if it is no path, or takes too long.
+/// The values that a path matches. Empty if the path is invalid or too expensive.
 pub(super) fn places<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
     let text = std::str::from_utf8(path).ok().map(with_dot);
     let path = text.as_deref().and_then(|text| Path::parse(text).ok());
@@ -117,7 +117,7 @@ fn at_path(document: &Json, path: &[u8]) -> Content<'static> {
     }
 }
 
-/// A value of a document. Nulls are none.
+/// Converts a JSON value. Returns `None` for null.
 fn item(value: Value<'_>) -> Option<Item<'static>> {
     Some(match value.get() {
         JsonValue::Null => return None,

@@ -1,4 +1,4 @@
-//! Running queries over the indexes of this node, a stretch at a time.
+//! Runs queries on this node's indexes, one time slice at a time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,29 +17,29 @@ use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
 
-/// Steps of a query between which others have their turns.
+/// Query steps per time slice.
 const STEPS: u32 = 4096;
 
-/// The error with this text.
+/// Converts a search error to a command error.
 pub(super) fn refusal(error: SearchError) -> CmdError {
     CmdError::Other(error.to_string().into())
 }
 
-/// Lets other clients have their turns, unless a transaction or a script keeps them waiting anyway.
+/// Yields to other clients, unless a transaction or script blocks them anyway.
 pub(super) async fn rest(call: &NodeCall<'_>) {
     if call.held.is_none() {
         call.worker.give_way().await;
     }
 }
 
-/// Has everything indexed that has been written before, for a look at this index.
+/// Indexes all earlier writes before a query on this index.
 pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
     let (until, begun) = (search.now(), Instant::now());
     loop {
         let scans = search.wants_help(index, begun.elapsed());
         if let Some(locked) = &mut call.held {
-            // A transaction holds all slots, and nobody else goes on meanwhile.
+            // A transaction holds all slots, so no other thread can make progress.
             if let Fed::More = step(&search, Some(locked), until, scans) {
                 continue;
             }
@@ -71,36 +71,36 @@ fn step(search: &Search, mut held: Option<&mut Locked<'static>>, until: u64, sca
     }
 }
 
-/// Where the time of a query has gone.
+/// A breakdown of a query's run time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Spent {
-    /// To find so many documents in the index.
+    /// Time spent in the index, and the number of documents found.
     pub(super) index: Duration,
     pub(super) documents: u64,
-    /// To read so many of them.
+    /// Time spent loading documents, and the number loaded.
     pub(super) loads: Duration,
     pub(super) loaded: u64,
 }
 
-/// A query that is being answered.
+/// A running query.
 pub(super) struct Looking {
     index: Arc<SearchIndex>,
     run: Run,
     loader: Loader,
     time_max: Option<Duration>,
     begun: Instant,
-    /// There may be documents that it has not seen.
+    /// More documents may match.
     has_more: bool,
-    /// It ended before it had seen all documents.
+    /// The query timed out before visiting all documents.
     pub(super) timed_out: bool,
-    /// The index was being built when it looked.
+    /// The index was still being built during the query.
     was_incomplete: bool,
     pub(super) spent: Spent,
 }
 
 impl Looking {
-    /// Looks for documents, those in these slots if some are named. Rows have values of these names. A time of 0 is
-    /// no limit.
+    /// Starts a query, restricted to `slots` if given. `names` are the row columns. A timeout of 0
+    /// means none.
     pub(super) fn new(
         index: Arc<SearchIndex>,
         mut run: Run,
@@ -127,23 +127,23 @@ impl Looking {
         }
     }
 
-    /// Why documents may be missing.
+    /// The reasons the result may be incomplete.
     pub(super) fn warnings(&self) -> Warnings {
         let is_incomplete = self.was_incomplete;
         Warnings { timed_out: self.timed_out, is_incomplete, is_truncated: self.run.is_truncated() }
     }
 
-    /// Its time counts from now.
+    /// Restarts the timeout.
     pub(super) fn begin_time(&mut self) {
         (self.begun, self.timed_out) = (Instant::now(), false);
     }
 
-    /// Whether there may be other documents, and there is time for them.
+    /// Whether more documents may match and the query has not timed out.
     pub(super) fn can_go_on(&self) -> bool {
         self.has_more && !self.timed_out
     }
 
-    /// Whether the batch of the last stretch lacks values of documents.
+    /// Whether the last batch still needs document values loaded.
     pub(super) fn is_loading(&self) -> bool {
         !self.loader.waiting().is_empty()
     }
@@ -153,8 +153,8 @@ impl Looking {
         self.run.progress()
     }
 
-    /// Fills an empty batch, or completes one that [is loading](Looking::is_loading). Then it lets other clients have
-    /// their turns, if it can go on.
+    /// Fills an empty batch, or completes one that [is loading](RunningQuery::is_loading). Then
+    /// yields if there is more to do.
     pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
         if !self.is_loading() {
             self.find(&call.node.search, batch);
@@ -169,7 +169,8 @@ impl Looking {
         }
     }
 
-    /// A stretch of the same, for a thread that cannot wait. False if it has come to a slot that is taken.
+    /// Non-blocking variant of [`RunningQuery::step`] for query threads. Returns false at a locked
+    /// slot.
     pub(super) fn try_step(
         &mut self,
         search: &Search,
@@ -186,7 +187,7 @@ impl Looking {
         was_free
     }
 
-    /// Looks into the index for a stretch, and fills an empty batch.
+    /// Searches the index for one time slice, filling an empty batch.
     fn find(&mut self, search: &Search, batch: &mut Batch) {
         self.was_incomplete |= search.is_scanning(&self.index);
         let begun = Instant::now();
@@ -204,7 +205,7 @@ impl Looking {
         self.timed_out = self.has_more && self.time_max.is_some_and(|max| now - self.begun > max);
     }
 
-    /// Completes all rows that wait.
+    /// Loads the values of all pending rows.
     async fn load(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
         for number in 0..self.loader.waiting().len() {
             prepare_loads(call, self.loader.waiting(), number).await;
@@ -219,8 +220,8 @@ impl Looking {
     }
 }
 
-/// To be called before a document is read, with the keys from its own on, and how many were read before. Now and then it
-/// lets others have their turns, and has the processor fetch the next documents together.
+/// Call before loading each document, with the remaining keys (starting with its own) and the
+/// number already loaded. Periodically yields and prefetches the next documents.
 pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], before: usize) {
     if !before.is_multiple_of(LOADS_AT_ONCE) || call.held.is_some() {
         return;
@@ -231,7 +232,7 @@ pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>
     prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);
 }
 
-/// Looks at the document at a key, if it is there.
+/// Runs `read` with the key's slot locked.
 pub(super) async fn read<R>(
     call: &mut NodeCall<'_>,
     key: &[u8],

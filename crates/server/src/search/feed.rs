@@ -1,8 +1,8 @@
-//! The way of documents into the indexes.
+//! The indexer: feeds changed documents into the indexes.
 //!
-//! Whoever has time takes keys out of the inbox: a thread that does nothing else, and queries, which have to
-//! see what was written before them. Only one does it at a time. He only *tries* slots, so nobody who holds
-//! a slot waits for him in vain. For a slot that is taken one waits with empty hands.
+//! The inbox is drained by a dedicated thread, and by queries, which must see earlier writes. Only
+//! one drains it at a time. The indexer uses `try_lock` on slots, so it cannot deadlock with a
+//! slot's holder, and it holds no lock while it waits for one.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -23,35 +23,35 @@ use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::{Courtesy, stand_back};
 
-/// For so long documents are indexed before others have their turn.
+/// The indexing time slice.
 pub(super) const STRETCH: Duration = Duration::from_micros(250);
-/// So many keys wake the thread.
+/// Inbox length that wakes the indexer thread.
 const KEYS_TO_WAKE: usize = 256;
-/// The thread looks for keys after so long, and less and less often while there are none.
+/// The indexer's polling interval, which backs off exponentially while it is not woken.
 const PERIOD: Duration = Duration::from_millis(10);
 const PERIOD_MAX: Duration = Duration::from_millis(500);
-/// Before a slot that was taken is tried again.
+/// Delay before retrying a locked slot.
 const MOMENT: Duration = Duration::from_micros(50);
-/// Steps of work that an index does at a stretch.
+/// Steps of deferred index work per lock acquisition.
 const STEPS: u32 = 2000;
 
-/// How far somebody got.
+/// The outcome of an indexing time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fed {
-    /// To the end.
+    /// Caught up.
     Done,
-    /// There is more.
+    /// More work remains.
     More,
-    /// Up to a key in this slot, which is taken.
+    /// Stopped at a key in this locked slot.
     Blocked(Slot),
 }
 
-/// What indexes get of a key.
+/// A key's document, copied for each index that covers it.
 type Copies = Vec<(Arc<SearchIndex>, Option<Copied>)>;
 
 impl Search {
-    /// Indexes keys that had changed at this moment ([`Search::now`]), for a stretch. The caller is inside the
-    /// barrier, and may hold slots.
+    /// Indexes keys changed before `until` ([`Search::watermark`]), for one time slice. The caller
+    /// is inside the barrier and may hold slots.
     pub(crate) fn feed(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> Fed {
         if !self.inbox.is_behind(until) && self.in_flight.try_read().is_some() {
             return Fed::Done;
@@ -79,7 +79,7 @@ impl Search {
         Fed::Done
     }
 
-    /// Indexes have these documents for a key that was written.
+    /// Updates each index with its copy of a written key.
     fn put(&self, key: &[u8], copies: Copies) {
         for (index, document) in copies {
             index.change(|content| {
@@ -92,13 +92,13 @@ impl Search {
         }
     }
 
-    /// The documents in slots that are held, to be read.
+    /// A view for reading documents in the locked slots.
     pub(super) fn view<'v>(&'v self, locked: &'v mut Locked<'static>) -> Db<'v> {
         let (db, policy) = (DbIndex(0), ExpiryPolicy::Hide);
         Db::new(self.keyspace, locked, db, clock::unix_now(), policy, &self.limits)
     }
 
-    /// Copies what indexes want of the key. Its slot is held.
+    /// Copies the key's fields for each covering index. Its slot must be locked.
     fn copy(&self, key: &[u8], locked: &mut Locked<'static>) -> Copies {
         let indexes = self.catalog.read().covering(key);
         let mut view = self.view(locked);
@@ -108,7 +108,7 @@ impl Search {
         indexes.into_iter().map(|index| (index.clone(), copy(&index))).collect()
     }
 
-    /// Does what indexes have put off, for a stretch. Says whether there is more.
+    /// Runs deferred index work for one time slice. Returns whether more remains.
     fn tidy(&self) -> bool {
         let indexes: Vec<_> = self.catalog.read().indexes.values().cloned().collect();
         let begun = Instant::now();
@@ -118,7 +118,7 @@ impl Search {
                 index.content.write().unfit = HashSet::new();
             }
             has_more |= link_many(&index, || self.has_documents_waiting());
-            // Readers have it to themselves in between.
+            // Release the lock between steps, so that readers can run.
             while index.content.write().index.work(STEPS) {
                 if begun.elapsed() > STRETCH {
                     has_more = true;
@@ -129,12 +129,12 @@ impl Search {
         has_more
     }
 
-    /// Whether so much waits to be indexed that it goes before what can be put off.
+    /// Whether the indexing backlog should take priority over deferred work.
     fn has_documents_waiting(&self) -> bool {
         self.inbox.len() >= KEYS_TO_WAKE || self.is_any_scanning()
     }
 
-    /// Somebody has changed this key. Its slot is held.
+    /// Queues a changed key if an index covers it. Its slot must be locked.
     pub(super) fn note(&self, key: &[u8]) {
         if self.catalog.read().covers(key) && self.inbox.add(key) == KEYS_TO_WAKE {
             self.bell.ring();
@@ -145,7 +145,7 @@ impl Search {
 /// Starts the thread that keeps indexes up to date.
 ///
 /// # Errors
-/// When there can be no more threads.
+/// If the thread cannot be spawned.
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
         stand_back();

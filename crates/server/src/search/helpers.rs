@@ -1,4 +1,4 @@
-//! Threads that help to index many documents, as after a start.
+//! A thread pool for bulk indexing, such as after startup.
 
 use std::num::NonZero;
 use std::thread;
@@ -6,20 +6,20 @@ use std::thread;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use slotward_search::{Job, Threads};
 
-/// More would only wait: some of the work is left to one thread.
+/// More threads would not help: part of the work is serial.
 const THREADS_MAX: usize = 8;
 
-/// How many threads build an index.
+/// The number of threads that build an index.
 pub(super) fn thread_count() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
 }
 
-/// A pool of threads, of which the one that made it is the first. So it never waits for a job that nobody has begun.
-/// The others stand back as it does.
+/// A thread pool that includes its creating thread, which therefore never waits for a job that has
+/// not started. The other threads inherit its low priority.
 pub(super) struct Helpers(ThreadPool);
 
 impl Helpers {
-    /// `None` if there is one processor, or there can be no more threads. A thread can call it once.
+    /// Returns `None` on a single CPU or if spawning fails. Call at most once per thread.
     pub(super) fn start() -> Option<Helpers> {
         let pool = ThreadPoolBuilder::new()
             .num_threads(Some(thread_count()).filter(|count| *count > 1)?)

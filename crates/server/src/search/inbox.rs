@@ -8,16 +8,17 @@ use parking_lot::Mutex;
 
 use crate::services::pressure::Pressure;
 
-/// What a key counts for beside its own bytes. Some 16,000 are too many: the next query waits for all of them.
+/// Backpressure weight of a key in addition to its length. Limits the backlog to about 16,000 keys,
+/// since the next query waits for all of them.
 const KEY_BYTES: u64 = 4 << 10;
 
-/// Keys that wait to be indexed. Each is there once, however often it changes meanwhile.
+/// The deduplicated queue of keys to index.
 #[derive(Default)]
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
-    /// How many keys were ever added.
+    /// Total number of keys ever added.
     added: AtomicU64,
-    /// Writers wait a little when all keys together take up too much.
+    /// Applies backpressure to writers when the backlog is too large.
     pressure: Pressure,
 }
 
@@ -28,7 +29,7 @@ struct Queue {
 }
 
 impl Inbox {
-    /// A key has changed. Its slot is held. Gives how many wait now.
+    /// Queues a changed key and returns the queue length. The key's slot must be locked.
     pub(super) fn add(&self, key: &[u8]) -> usize {
         let mut queue = self.queue.lock();
         if !queue.known.contains(key) {
@@ -41,23 +42,24 @@ impl Inbox {
         queue.keys.len()
     }
 
-    /// The moment after the last change: see [`Inbox::is_behind`].
+    /// The sequence number after the last change: see [`Inbox::is_behind`].
     pub(super) fn end(&self) -> u64 {
         self.added.load(Ordering::Acquire)
     }
 
-    /// Whether there are keys that were added before this moment. What was taken out last has to be indexed.
+    /// Whether keys added before `end` are still queued. The last dequeued key must already be
+    /// indexed.
     pub(super) fn is_behind(&self, end: u64) -> bool {
         let queue = self.queue.lock();
         self.end() - (queue.keys.len() as u64) < end
     }
 
-    /// Whether a key waits.
+    /// Whether a key is queued.
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.queue.lock().known.contains(key)
     }
 
-    /// The first key.
+    /// Dequeues the oldest key.
     pub(super) fn take(&self) -> Option<Arc<[u8]>> {
         let mut queue = self.queue.lock();
         let key = queue.keys.pop_front()?;
@@ -66,7 +68,7 @@ impl Inbox {
         Some(key)
     }
 
-    /// A key that could not be indexed yet is the first again, also if it has changed once more.
+    /// Returns a key that could not be indexed to the front, even if it has been queued again.
     pub(super) fn put_back(&self, key: Arc<[u8]>) {
         let mut queue = self.queue.lock();
         self.pressure.add(bytes(&key));
@@ -74,12 +76,12 @@ impl Inbox {
         queue.keys.push_front(key);
     }
 
-    /// Forgets all keys.
+    /// Removes all keys.
     pub(super) fn clear(&self) {
         while self.take().is_some() {}
     }
 
-    /// How many keys wait.
+    /// The number of queued keys.
     pub(super) fn len(&self) -> usize {
         self.queue.lock().keys.len()
     }

@@ -1,4 +1,4 @@
-//! One index with the documents that it has.
+//! A search index and its documents.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,27 +13,27 @@ use super::copied::{Copied, Sources};
 use super::keys::Keys;
 use crate::platform::clock;
 
-/// An index as it is known by its name. Whoever uses it keeps it, also when it is dropped meanwhile.
+/// A named index. Its users keep it alive even if it is dropped meanwhile.
 pub(crate) struct SearchIndex {
-    /// Its name.
+    /// The index name.
     pub(crate) name: Box<[u8]>,
-    /// Its documents. Whoever holds this waits for no slot.
+    /// The indexed documents. Never wait for a slot while holding this lock.
     pub(super) content: RwLock<Content>,
-    /// What it is about.
+    /// The index definition.
     definition: RwLock<Arc<Definition>>,
-    /// What is read of documents.
+    /// The document fields to read.
     pub(super) sources: RwLock<Sources>,
-    /// All keys from before the index are in it when the scan has passed so many slots.
+    /// The scan position at which all pre-existing keys are indexed.
     pub(super) complete_at: AtomicU64,
-    /// A query has helped to build it, and that was not enough.
+    /// A query helped with the scan and ran out of time.
     pub(super) is_slow_to_build: AtomicBool,
-    /// How many commands have used it.
+    /// The number of commands that have used the index.
     pub(crate) uses: AtomicU64,
-    /// A bit for each dialect in which it has been asked.
+    /// One bit per dialect used in queries.
     dialects: AtomicU8,
-    /// When it was last used, on the steady clock.
+    /// Time of last use, on the monotonic clock.
     pub(crate) used_at: AtomicU64,
-    /// Time spent on documents, in microseconds.
+    /// Time spent indexing, in microseconds.
     pub(super) indexing_micros: AtomicU64,
     /// Whether it has been dropped.
     pub(crate) dropped: AtomicBool,
@@ -41,12 +41,13 @@ pub(crate) struct SearchIndex {
     pub(super) changing: Mutex<()>,
 }
 
-/// An index, and where its documents are.
+/// An index and the keys of its documents.
 pub(crate) struct Content {
     /// The index.
     pub(crate) index: Index,
     pub(super) keys: Keys,
-    /// Keys that were written while the scan runs, with documents that do not fit. The scan would count them again.
+    /// Keys written during the scan that failed to index. Prevents the scan from counting them
+    /// again.
     pub(super) unfit: HashSet<Box<[u8]>>,
 }
 
@@ -72,37 +73,37 @@ impl SearchIndex {
         }
     }
 
-    /// Looks at the index and its documents. To be left soon: those who index wait for it.
+    /// Runs `read` under the read lock. Keep it short: it blocks indexing.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Content) -> R) -> R {
         look(&self.content.read())
     }
 
-    /// Changes its documents, and counts the time.
+    /// Runs `change` under the write lock, and counts it as indexing time.
     pub(super) fn change(&self, change: impl FnOnce(&mut Content)) {
         let begun = Instant::now();
         change(&mut self.content.write());
         self.indexing_micros.fetch_add(begun.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// What it is about.
+    /// The index definition.
     pub(crate) fn definition(&self) -> Arc<Definition> {
         self.definition.read().clone()
     }
 
-    /// Somebody asks it in this dialect.
+    /// Records a query in this dialect.
     pub(super) fn note_dialect(&self, dialect: Dialect) {
-        // Queries of many workers come by, and nearly all change nothing.
+        // Load first to avoid contended writes: the bit is nearly always set.
         if !self.was_asked_in(dialect) {
             self.dialects.fetch_or(1 << dialect as u8, Ordering::Relaxed);
         }
     }
 
-    /// Whether somebody has.
+    /// Whether any query has used this dialect.
     pub(super) fn was_asked_in(&self, dialect: Dialect) -> bool {
         self.dialects.load(Ordering::Relaxed) >> dialect as u8 & 1 != 0
     }
 
-    /// Adds fields, as `FT.ALTER` names them.
+    /// Adds fields from `FT.ALTER` arguments.
     pub(super) fn extend(&self, arguments: &[&[u8]]) -> Result<(), SearchError> {
         let _changing = self.changing.lock();
         let mut content = self.content.write();
@@ -126,18 +127,19 @@ impl SearchIndex {
         Ok(())
     }
 
-    /// Whether keys from before the index are still missing, when the scan has passed so many slots.
+    /// Whether all pre-existing keys are indexed at this scan position.
     pub(super) fn is_scanned(&self, position: u64) -> bool {
         self.complete_at.load(Ordering::Relaxed) <= position
     }
 
-    /// Whether it wants the keys of the slot that follows so many. It gets each slot once, and whole.
+    /// Whether the index needs the slot at this scan position. It gets each slot exactly once, in
+    /// full.
     pub(super) fn is_to_scan(&self, position: u64) -> bool {
         let left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
         (1..=u64::from(Slot::COUNT)).contains(&left)
     }
 
-    /// How much of the keys from before the index it has.
+    /// Progress of the initial scan, from 0 to 1.
     pub(super) fn share(&self, position: u64) -> f64 {
         let missing = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
         1.0 - (missing as f64 / f64::from(Slot::COUNT)).min(1.0)
@@ -145,7 +147,7 @@ impl SearchIndex {
 }
 
 impl Content {
-    /// A key has this document now, or none. False if it does not fit.
+    /// Indexes a key's document, or removes it for `None`. Returns false if indexing fails.
     pub(super) fn put(&mut self, key: &[u8], document: Option<&Copied>) -> bool {
         let Some(document) = document.filter(|document| self.index.wants(*document)) else {
             if let Some(number) = self.keys.remove(key) {
@@ -155,7 +157,7 @@ impl Content {
         };
         let (known, locator) = (self.keys.number(key), self.keys.add(key));
         let Ok(number) = self.index.put(known, locator, document) else {
-            // The index has noted why.
+            // The index has recorded the error.
             self.keys.remove(key);
             return false;
         };
@@ -163,7 +165,7 @@ impl Content {
         true
     }
 
-    /// Takes in documents that the scan has found.
+    /// Indexes documents found by the scan.
     pub(super) fn put_old(&mut self, documents: &[Copied], threads: Option<&dyn Threads>) {
         let (mut new, mut others) = (Vec::new(), Vec::new());
         for document in documents.iter().filter(|one| !self.unfit.contains(&one.key)) {
@@ -185,7 +187,7 @@ impl Content {
         }
     }
 
-    /// The key of a document that a query has found. `None` if it is gone.
+    /// The key of a matched document. `None` if it was deleted.
     pub(crate) fn key(&self, locator: Locator) -> Option<&[u8]> {
         self.keys.key(locator)
     }
@@ -200,7 +202,7 @@ impl Content {
         self.keys.iter()
     }
 
-    /// Bytes that it takes to find documents again.
+    /// Memory used by the key table.
     pub(crate) fn key_bytes(&self) -> usize {
         self.keys.heap_bytes()
     }

@@ -1,4 +1,4 @@
-//! The keys of an index's documents, and their numbers there.
+//! The key table: maps an index's keys to document numbers and locators.
 
 use std::hash::BuildHasher;
 
@@ -7,28 +7,29 @@ use hashbrown::HashTable;
 use slotward_search::{DocNumber, Locator};
 use slotward_types::slot_of;
 
-/// Tells the keys of a place apart: a query that rests may come back with the locator of one that is gone.
+/// Distinguishes successive keys in one entry: a suspended query may resume with the locator of a
+/// deleted key.
 type Generation = u16;
 
-// A locator has the key's slot as its partition, then a generation, then 32 bits of its place.
+// Locator layout: the key's slot as partition, the generation, then the 32-bit entry index.
 const _: () = assert!(32 + Generation::BITS <= Locator::PARTITION_SHIFT);
 
-/// Keys of up to this length need no memory of their own.
+/// Keys up to this length are stored inline.
 const SHORT_BYTES: usize = 16;
-/// In place of a document's number. No index has so many.
+/// Sentinel for "no document number". No index grows this large.
 const NO_NUMBER: u32 = u32::MAX;
 
-/// Keys by locators, and back.
+/// A bidirectional map between keys and locators.
 pub(super) struct Keys {
     by_key: HashTable<u32>,
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Of the keys that have memory of their own.
+    /// Total size of the heap-allocated keys.
     long_bytes: usize,
     hasher: FixedState,
 }
 
-/// A key, and what is known of it. Both forms are equally large.
+/// A key and its metadata. Both variants have the same size.
 enum Entry {
     Short { number: u32, generation: Generation, len: u8, key: [u8; SHORT_BYTES] },
     Long { number: u32, generation: Generation, key: Box<[u8]> },
@@ -87,7 +88,7 @@ impl Keys {
         self.by_key.find(self.hasher.hash_one(key), is_it).copied()
     }
 
-    /// Whether the key has a place.
+    /// Whether the key is in the table.
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.find(key).is_some()
     }
@@ -97,7 +98,7 @@ impl Keys {
         self.entries[self.find(key)? as usize].number()
     }
 
-    /// Where this key is from now on.
+    /// Inserts the key if absent, and returns its locator.
     pub(super) fn add(&mut self, key: &[u8]) -> Locator {
         let place = self.find(key).unwrap_or_else(|| {
             let place = self.free.pop().unwrap_or_else(|| {
@@ -105,7 +106,7 @@ impl Keys {
                     self.entries.reserve_exact(self.entries.len() / 8 + 4);
                 }
                 self.entries.push(Entry::new(b"", 0));
-                u32::try_from(self.entries.len() - 1).expect("documents have numbers of 32 bits")
+                u32::try_from(self.entries.len() - 1).expect("document numbers fit in 32 bits")
             });
             let entry = &mut self.entries[place as usize];
             *entry = Entry::new(key, entry.generation());
@@ -121,14 +122,14 @@ impl Keys {
         Locator(slot | u64::from(generation) << 32 | u64::from(place))
     }
 
-    /// The document at this place has this number.
+    /// Sets the document number for a locator.
     pub(super) fn set_number(&mut self, Locator(locator): Locator, new: DocNumber) {
         let (Entry::Short { number, .. } | Entry::Long { number, .. }) =
             &mut self.entries[locator as u32 as usize];
         *number = new.0;
     }
 
-    /// Forgets a key; gives the number of its document.
+    /// Removes a key and returns its document number.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocNumber> {
         let Keys { by_key, entries, free, long_bytes, hasher } = self;
         let is_it = |place: &u32| entries[*place as usize].key() == key;
@@ -137,14 +138,14 @@ impl Keys {
         let number = entry.number();
         *long_bytes -= entry.heap_bytes();
         *entry = Entry::new(b"", entry.generation() + 1);
-        // A place whose generations are used up stays empty.
+        // An entry that has exhausted its generations is never reused.
         if entry.generation() < Generation::MAX {
             free.push(place);
         }
         number
     }
 
-    /// The key of a document. `None` if it is gone.
+    /// The key of a document. `None` if it was deleted.
     pub(super) fn key(&self, Locator(locator): Locator) -> Option<&[u8]> {
         let entry = &self.entries[locator as u32 as usize];
         (entry.generation() == (locator >> 32) as Generation).then(|| entry.key())
@@ -155,7 +156,7 @@ impl Keys {
         self.by_key.iter().map(|place| self.entries[*place as usize].key())
     }
 
-    /// Bytes that they take.
+    /// Heap memory used by the table.
     pub(super) fn heap_bytes(&self) -> usize {
         self.long_bytes
             + self.entries.capacity() * size_of::<Entry>()

@@ -1,7 +1,7 @@
-//! Many new vectors are linked by all processors, as after a start.
+//! Links a backlog of new vectors into the HNSW graph in parallel, such as after startup.
 //!
-//! Threads find places side by side, under the index's lock for readers. Each then takes the lock for writers, for
-//! a fraction of that time.
+//! Threads search for neighbours concurrently under the index's read lock, then each briefly takes
+//! the write lock to link.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -10,12 +10,13 @@ use super::helpers::thread_count;
 use super::index::SearchIndex;
 use crate::platform::threads::Courtesy;
 
-/// Fewer vectors are not worth other threads.
+/// Minimum backlog that justifies extra threads.
 const VECTORS_MIN: usize = 256;
-/// So many are linked before the threads end, and other work has its turn.
+/// Maximum vectors per pass, after which the threads exit and other work can run.
 const VECTORS_MAX: usize = 2048;
 
-/// Links some of the vectors that wait, if they are many, until something else is urgent. Says whether it tried.
+/// Links pending vectors if there are enough, stopping early when `is_urgent`. Returns whether it
+/// ran.
 pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync) -> bool {
     let vectors: Vec<_> = index.content.read().index.new_vectors().take(VECTORS_MAX).collect();
     if vectors.len() < VECTORS_MIN {
@@ -37,7 +38,7 @@ pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync
     };
     thread::scope(|scope| {
         for _ in 1..thread_count() {
-            // It stands back as this one does. Without it the others do its share.
+            // The thread inherits our low priority. If spawning fails, the others do its work.
             let _helper =
                 thread::Builder::new().name("search-link".into()).spawn_scoped(scope, link);
         }

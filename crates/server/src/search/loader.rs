@@ -1,4 +1,4 @@
-//! Puts into the rows of a query what only their documents have.
+//! Loads row values that are stored only in the documents, not in the index.
 
 use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
 use slotward_search::{Batch, Column, Definition, Dialect};
@@ -8,16 +8,16 @@ use super::Search;
 use super::shown::{source_of, value_at};
 use crate::platform::barrier::Inside;
 
-/// Documents that are read before others have their turns.
+/// Documents loaded per time slice.
 pub(super) const LOADS_AT_ONCE: usize = 32;
 
-/// Completes a batch, one row after the other.
+/// Completes a batch, row by row.
 pub(super) struct Loader {
-    /// Columns that only documents have, and where they have them.
+    /// The columns to load, with their source fields.
     sources: Vec<(usize, Box<[u8]>)>,
     width: usize,
     dialect: Dialect,
-    /// For each row that has had its turn, whether its document was there.
+    /// For each processed row, whether its document exists.
     found: Vec<bool>,
     waiting: std::vec::IntoIter<Option<Box<[u8]>>>,
 }
@@ -37,12 +37,12 @@ impl Loader {
         Loader { sources, width, dialect, found: Vec::new(), waiting: Default::default() }
     }
 
-    /// Whether rows lack anything.
+    /// Whether any column needs loading.
     pub(super) fn is_needed(&self) -> bool {
         !self.sources.is_empty()
     }
 
-    /// Begins with a batch whose rows have these keys. `None` stands for a document that is gone.
+    /// Starts a batch whose rows have these keys. `None` marks a deleted document.
     pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
         self.waiting = keys.into_iter();
         self.found.clear();
@@ -53,7 +53,8 @@ impl Loader {
         self.waiting.as_slice()
     }
 
-    /// Completes the next row with the document at its key. After the last row, those without one leave the batch.
+    /// Loads the next row from its document. After the last row, removes the rows whose document is
+    /// missing.
     pub(super) fn put(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
         let key = self.waiting.next().flatten();
         let values = &mut batch.values[self.found.len() * self.width..];
@@ -74,12 +75,12 @@ impl Loader {
         }
     }
 
-    /// The slot of the next row's document, unless that is known to be gone.
+    /// The slot of the next row's document, unless it is known to be deleted.
     pub(super) fn next_slot(&self) -> Option<Slot> {
         self.waiting().first()?.as_deref().map(slot_of)
     }
 
-    /// Completes some rows without waiting. False if it has come to a slot that is taken.
+    /// Loads some rows without blocking. Returns false at a locked slot.
     pub(super) fn try_some(
         &mut self,
         search: &Search,
@@ -100,7 +101,7 @@ impl Loader {
     }
 }
 
-/// Has the processor fetch the next documents together.
+/// Prefetches the next documents into the CPU cache.
 pub(super) fn prefetch(keyspace: &Keyspace, _: &Inside<'_>, keys: &[Option<Box<[u8]>>]) {
     let next = keys.iter().take(LOADS_AT_ONCE).flatten();
     let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();

@@ -1,13 +1,13 @@
-//! Search: the indexes of a node, their definitions, and how documents get into them.
+//! Search: a node's indexes, their definitions, and document indexing.
 //!
-//! A write only notes its key, if an index is about such keys. The document is indexed soon after, and at the
-//! latest when a query looks ([`feed`]). So a write never waits for an index, a query sees all that was written
-//! before it, and a document that changes often is indexed once.
+//! A write only queues its key, if an index covers it. The document is indexed soon after, and at
+//! the latest before the next query ([`feed`]). So a write never waits for an index, a query sees
+//! all earlier writes, and repeated changes to a document are coalesced.
 //!
 //! Database 0 alone is indexed, as in Redis.
 //!
-//! **Invariants:** definitions change in the worker barrier. Whoever holds an index waits for no slot. A key
-//! leaves the inbox when it is indexed.
+//! **Invariants:** definitions change in the worker barrier. No thread waits for a slot while
+//! holding an index lock. A key leaves the inbox when it is indexed.
 
 mod catalog;
 pub(crate) mod commands;
@@ -50,26 +50,26 @@ pub(crate) struct Search {
     lazy_free: LazyFree,
     catalog: RwLock<Catalog>,
     inbox: Inbox,
-    /// Held by whoever moves documents into indexes.
+    /// Held by the thread that is indexing.
     feeding: Mutex<Scan>,
     /// Held as well while a key has left the inbox and is not indexed yet.
     in_flight: RwLock<()>,
-    /// How many slots the scan has passed, and how many it is to pass.
+    /// The scan's current and target positions, counted in slots.
     scanned: AtomicU64,
     scan_until: AtomicU64,
-    /// When the thread has last scanned, on the steady clock.
+    /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
     bell: Bell,
     query_threads: Arc<QueryThreads>,
     limits: EncodingLimits,
     seed: u64,
-    /// Rows that clients have not read yet.
+    /// Open aggregation cursors.
     pub(crate) cursors: Cursors,
-    /// The version of the cluster's definitions that is in force here; 0 if the cluster has never had any.
+    /// The applied version of the cluster's definitions; 0 if the cluster has never had any.
     of_cluster: AtomicU64,
 }
 
-/// Wakes the thread that indexes.
+/// Wakes the indexer thread.
 #[derive(Default)]
 struct Bell {
     rung: Mutex<bool>,
@@ -82,7 +82,7 @@ impl Bell {
         self.changed.notify_one();
     }
 
-    /// Waits until it is rung, or so long. Says whether it was.
+    /// Waits for a notification, for at most `period`. Returns whether it was notified.
     fn wait(&self, period: Option<Duration>) -> bool {
         let mut rung = self.rung.lock();
         if !*rung {
@@ -105,7 +105,7 @@ impl Observer for Search {
     fn all_changed(&self, how: Upheaval) {
         match how {
             Upheaval::Flushed(DbSet::One(DbIndex(1..))) => {}
-            // Those of a cluster stay when one of its nodes is emptied.
+            // Cluster-wide indexes survive a flush of one node.
             Upheaval::Flushed(_) if self.cluster_version() == 0 => self.clear(),
             Upheaval::Swapped(one, other) if one != DbIndex(0) && other != DbIndex(0) => {}
             _ => self.begin_anew(),
@@ -114,7 +114,8 @@ impl Observer for Search {
 }
 
 impl Search {
-    /// Without indexes. The keyspace is to tell it of changes: see [`Keyspace::set_observer`].
+    /// Creates an instance without indexes. Register it for key changes with
+    /// [`Keyspace::set_observer`].
     pub(crate) fn new(keyspace: &'static Keyspace, lazy_free: LazyFree, seed: u64) -> Arc<Search> {
         Arc::new(Search {
             keyspace,
@@ -135,22 +136,22 @@ impl Search {
         })
     }
 
-    /// The moment: what has changed before it is to be indexed before somebody looks.
+    /// The current inbox position. Earlier changes must be indexed before a query runs.
     pub(crate) fn now(&self) -> u64 {
         self.inbox.end()
     }
 
-    /// Writers wait when too many keys are to be indexed.
+    /// Backpressure on writers from the indexing backlog.
     pub(crate) fn pressure(&self) -> &Pressure {
         self.inbox.pressure()
     }
 
-    /// The version of the cluster's definitions that is in force here.
+    /// The applied version of the cluster's definitions.
     pub(crate) fn cluster_version(&self) -> u64 {
         self.of_cluster.load(Ordering::Acquire)
     }
 
-    /// Keeps clients from slowing it down with chosen values.
+    /// The hash seed, which protects against hash flooding.
     pub(crate) fn seed(&self) -> u64 {
         self.seed
     }
@@ -162,7 +163,7 @@ impl Search {
         self.catalog.read().find(name).cloned()
     }
 
-    /// Calls for the dictionaries. To be left soon.
+    /// Runs `read` on the dictionaries under the catalog lock. Keep it short.
     pub(crate) fn with_dictionaries<R>(&self, look: impl FnOnce(&Dictionaries) -> R) -> R {
         look(&self.catalog.read().dictionaries)
     }
@@ -172,7 +173,7 @@ impl Search {
         self.catalog.read().indexes.contains_key(name)
     }
 
-    /// The other names of an index.
+    /// The aliases of an index.
     pub(crate) fn aliases(&self, name: &[u8]) -> Vec<Box<[u8]>> {
         let catalog = self.catalog.read();
         let own = catalog.aliases.iter().filter(|(_, index)| ***index == *name);
@@ -184,7 +185,7 @@ impl Search {
         self.catalog.read().indexes.values().cloned().collect()
     }
 
-    /// Indexes that nobody has used for as long as they were to be kept.
+    /// The `TEMPORARY` indexes that have passed their idle timeout.
     pub(crate) fn unused(&self, now_ms: u64) -> Vec<Box<[u8]>> {
         let catalog = self.catalog.read();
         let is_over = |index: &&Arc<SearchIndex>| {
@@ -197,17 +198,17 @@ impl Search {
         catalog.indexes.values().filter(is_over).map(|index| index.name.clone()).collect()
     }
 
-    /// Whether the index lacks keys that are older than it.
+    /// Whether the index's initial scan is in progress.
     pub(crate) fn is_scanning(&self, index: &SearchIndex) -> bool {
         !index.is_scanned(self.scanned.load(Ordering::Relaxed))
     }
 
-    /// How much of the keys that are older than the index it has.
+    /// Progress of the index's initial scan, from 0 to 1.
     pub(crate) fn share(&self, index: &SearchIndex) -> f64 {
         index.share(self.scanned.load(Ordering::Relaxed))
     }
 
-    /// Adds an index. The caller is inside an action of the barrier. False if its name is taken.
+    /// Adds an index. Returns false if the name is taken. Call in a barrier action.
     pub(crate) fn create(&self, name: &[u8], definition: Definition) -> bool {
         if self.has(name) {
             return false;
@@ -228,7 +229,8 @@ impl Search {
         self.bell.ring();
     }
 
-    /// Has all keys looked through for this index. The present slot may be half done, so it comes last.
+    /// Schedules a full scan for this index. The current slot may be half done, so it is scanned
+    /// last.
     fn scan_for(&self, index: &SearchIndex) {
         let end = self.scanned.load(Ordering::Relaxed) + u64::from(Slot::COUNT) + 1;
         index.complete_at.store(end, Ordering::Relaxed);
@@ -236,10 +238,10 @@ impl Search {
         self.scan_until.fetch_max(end, Ordering::Relaxed);
     }
 
-    /// Adds fields to an index. The caller is inside an action of the barrier.
+    /// Adds fields to an index. Call in a barrier action.
     ///
     /// # Errors
-    /// When they are not written as `FT.CREATE` wants them.
+    /// If the fields are not valid `FT.CREATE` syntax.
     pub(crate) fn alter(
         &self,
         index: &SearchIndex,
@@ -254,7 +256,7 @@ impl Search {
         Ok(())
     }
 
-    /// Removes an index, which is called so. The caller is inside an action of the barrier. False if there is none.
+    /// Removes an index by name. Returns false if there is none. Call in a barrier action.
     pub(crate) fn remove(&self, name: &[u8]) -> bool {
         let mut catalog = self.catalog.write();
         let removed = catalog.remove(name);
@@ -269,7 +271,7 @@ impl Search {
         is_removed
     }
 
-    /// What is in an index takes long to free.
+    /// Frees an index in the background, since that is slow.
     fn discard(&self, index: Option<Arc<SearchIndex>>) {
         if let Some(index) = index {
             index.dropped.store(true, Ordering::Relaxed);
@@ -277,7 +279,7 @@ impl Search {
         }
     }
 
-    /// Removes all indexes and dictionaries. The caller is inside an action of the barrier, or nobody is served yet.
+    /// Removes all indexes and dictionaries. Call in a barrier action, or before serving clients.
     pub(crate) fn clear(&self) {
         let names: Vec<_> = self.catalog.read().indexes.keys().cloned().collect();
         for name in names {
@@ -286,7 +288,7 @@ impl Search {
         self.catalog.write().dictionaries = Dictionaries::new(self.seed);
     }
 
-    /// All indexes forget their documents and look for new ones.
+    /// Empties all indexes and rescans the keyspace.
     fn begin_anew(&self) {
         self.inbox.clear();
         for index in self.all() {

@@ -1,6 +1,6 @@
-//! Threads on which long queries go on, so that their workers are free for other clients.
+//! A thread pool for long queries, which keeps the workers free for other clients.
 //!
-//! Queries take turns there. A thread is started when one is needed, and ends when it has had nothing to do for long.
+//! Queries are scheduled round-robin. Threads start on demand and exit after an idle timeout.
 
 use std::collections::VecDeque;
 use std::num::NonZero;
@@ -14,34 +14,34 @@ use tokio::sync::oneshot;
 use crate::platform::barrier::{Barrier, Participant};
 use crate::platform::threads::{Courtesy, answer_promptly};
 
-/// For so long a query runs before the next one that waits.
+/// A query's time slice.
 const TURN: Duration = Duration::from_micros(250);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Does a stretch of work. Says whether there is more.
+/// Runs one step of work. Returns whether more remains.
 type Job = Box<dyn FnMut(&Participant) -> bool + Send>;
 
-/// The threads of a node.
+/// A node's query thread pool.
 #[derive(Default)]
 pub(super) struct QueryThreads {
     state: Mutex<State>,
     has_jobs: Condvar,
-    /// One for each processor of the workers. None if there is only one processor: nobody would gain.
+    /// One per CPU available to the workers; 0 on a single CPU, where offloading gains nothing.
     threads_max: OnceLock<usize>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Those that wait for their turn.
+    /// The run queue.
     jobs: VecDeque<Job>,
-    /// How many have one now.
+    /// The number of running jobs.
     running: usize,
     threads: usize,
 }
 
 impl QueryThreads {
-    /// Has stretches of the work done until one says that there are no more, and gives the work back. They end also when
-    /// nobody waits for it any longer. If there is no thread for it, it comes back as it is.
+    /// Runs `step` on a pool thread until it returns false, then returns `work`. Dropping the
+    /// future cancels the job. If there is no thread, returns `work` untouched.
     pub(super) async fn run<W: Send + 'static>(
         self: &Arc<Self>,
         barrier: &Arc<Barrier>,
@@ -65,7 +65,7 @@ impl QueryThreads {
         done.await.expect("a thread ends only when there are no jobs")
     }
 
-    /// Starts a thread for one more job, if all are busy and there may be more. Says whether there is any.
+    /// Spawns a thread if all are busy and the limit allows. Returns whether any thread exists.
     fn provide_thread(self: &Arc<Self>, state: &mut State, barrier: &Arc<Barrier>) -> bool {
         let processors = || thread::available_parallelism().map_or(1, NonZero::get);
         let most = *self
@@ -82,7 +82,8 @@ impl QueryThreads {
     }
 
     fn serve(&self, participant: &Participant) {
-        // It does not stand back: on a busy machine queries would take a hundred times as long, and run out of time.
+        // Keep normal priority: on a busy machine, queries would otherwise run 100 times slower and
+        // time out.
         answer_promptly();
         let (mut state, mut courtesy) = (self.state.lock(), Courtesy::among_equals());
         loop {

@@ -1,4 +1,5 @@
-//! The scan for keys that are older than their index. It goes around the slots for as long as an index needs it.
+//! The initial scan, which indexes pre-existing keys. It cycles through the slots for as long as
+//! any index needs it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +16,23 @@ use super::feed::{Fed, STRETCH};
 use super::index::SearchIndex;
 use crate::platform::clock;
 
-/// So long may documents take that several threads index together. Queries of their index wait meanwhile.
+/// Target duration of a batch indexed in parallel. Queries on the index are blocked meanwhile.
 const STRETCH_TOGETHER: Duration = Duration::from_micros(800);
 const TOGETHER_MAX: usize = 4096;
-/// A query helps at most so long with the scan for its index.
+/// Maximum time a query spends helping to scan for its index.
 const HELP_MAX: Duration = Duration::from_millis(50);
-/// The thread that scans gets too little of the processors if its last stretch is longer ago.
+/// The scan thread counts as starved of CPU if it has not run for this long.
 const STARVED_MS: u64 = 3;
 
-/// Where the scan is within a slot.
+/// The scan's position within a slot.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     cursor: u64,
-    /// About how many documents several threads index in a stretch.
+    /// Adaptive batch size for parallel indexing.
     together: usize,
 }
 
-/// Documents that wait to be indexed, by the names of their indexes.
+/// Documents to index, by index name.
 #[derive(Default)]
 struct Copies {
     by_index: BTreeMap<Box<[u8]>, ForIndex>,
@@ -41,7 +42,8 @@ struct Copies {
 type ForIndex = (Arc<SearchIndex>, Vec<Copied>);
 
 impl Search {
-    /// Indexes old keys for a stretch. The caller is inside the barrier, and may hold slots.
+    /// Indexes pre-existing keys for one time slice. The caller is inside the barrier and may hold
+    /// slots.
     pub(super) fn scan(
         &self,
         mut held: Option<&mut Locked<'static>>,
@@ -67,7 +69,7 @@ impl Search {
             for (index, documents) in copies.by_index.into_values() {
                 index.change(|content| content.put_old(&documents, threads));
             }
-            // An index is complete when it has the documents, not when they are copied.
+            // Advance the position only after the copied documents are indexed.
             self.scanned.store(position, Ordering::Relaxed);
             if threads.is_some() && count > 0 {
                 let fitting = count as f64 * STRETCH_TOGETHER.div_duration_f64(copied_at.elapsed());
@@ -79,8 +81,9 @@ impl Search {
         }
     }
 
-    /// Whether a query that has taken so long is to help with the scan. The first one does, so a small index is complete
-    /// at once. Later ones do while the thread does not get on, as on a machine without a free processor.
+    /// Whether a query that has run for `elapsed` should help with the scan. The first one does, so
+    /// a small index completes immediately. Later ones help only while the scan thread is starved
+    /// of CPU.
     pub(super) fn wants_help(&self, index: &SearchIndex, taken: Duration) -> bool {
         if !self.is_scanning(index) {
             return false;
@@ -93,12 +96,12 @@ impl Search {
             || clock::boot_now().0 > self.thread_scanned_at.load(Ordering::Relaxed) + STARVED_MS
     }
 
-    /// Whether an index lacks old keys.
+    /// Whether any initial scan is in progress.
     pub(super) fn is_any_scanning(&self) -> bool {
         self.scanned.load(Ordering::Relaxed) < self.scan_until.load(Ordering::Relaxed)
     }
 
-    /// Copies some documents of the next slot that has keys. The position counts the slots that were passed.
+    /// Copies some documents from the next non-empty slot. `position` counts completed slots.
     fn copy_next(
         &self,
         held: Option<&mut Locked<'static>>,
@@ -129,7 +132,8 @@ impl Search {
         Fed::More
     }
 
-    /// Copies some documents of a slot, which is held, for the indexes that lack them. Gives the next cursor.
+    /// Copies some documents of a locked slot for the indexes that need them. Returns the next
+    /// cursor.
     fn copy_some(
         &self,
         (slot, position, cursor): (Slot, u64, u64),
@@ -140,7 +144,7 @@ impl Search {
         let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);
         let catalog = self.catalog.read();
         view.scan_slot(slot, cursor, &mut |entry| {
-            // What waits in the inbox comes from there.
+            // Skip keys in the inbox; they are indexed from there.
             if !matches!(entry.value, ValueRef::Hash(_) | ValueRef::Json(_))
                 || self.inbox.has(entry.key)
             {

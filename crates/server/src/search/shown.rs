@@ -1,4 +1,4 @@
-//! What replies show of documents.
+//! Extracts document fields for replies.
 
 use slotward_json::{Document as Json, Format, Value as JsonValue, ValueRef as JsonRef, write};
 use slotward_keyspace::ValueRef;
@@ -7,12 +7,12 @@ use slotward_search::{Definition, Dialect, Matches, Value};
 
 use super::copied::places;
 
-/// Where documents have what a query calls so.
+/// Resolves a field name in a query to its hash field or JSON path.
 pub(super) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
     definition.field(name).map_or(name, |field| &definition.fields[field].source)
 }
 
-/// A document's value for the steps of an aggregation.
+/// A document's value as input to an aggregation.
 pub(super) fn value_at(
     key: &[u8],
     document: &ValueRef<'_>,
@@ -40,7 +40,7 @@ pub(super) fn value_at(
     }
 }
 
-/// What steps work with of a value. Of an array that is its first element.
+/// Converts a JSON value for aggregation. An array yields its first element.
 fn first_of(value: JsonValue<'_>) -> Value {
     let value = match value.get() {
         JsonRef::Array(mut members) => members.next().map_or(value, |member| member.value),
@@ -59,9 +59,9 @@ fn first_of(value: JsonValue<'_>) -> Value {
     }
 }
 
-/// `FORMAT EXPAND`: writes a JSON array of matches in the types of RESP3.
+/// `FORMAT EXPAND`: writes a JSON array of matches as native RESP3 types.
 pub(super) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
-    // It stays a text if `HIGHLIGHT` has made it something else, or if it is nested too deeply.
+    // Fall back to a string if `HIGHLIGHT` made it invalid JSON, or it is nested too deeply.
     match std::str::from_utf8(matches).ok().and_then(|text| Json::parse(text).ok()) {
         Some(json) => slotward_commands::reply_json(reply, json.root()),
         None => reply.bulk(matches),
@@ -100,7 +100,7 @@ fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<Shown> {
     }
 }
 
-/// The same without those that only tell the index about the document, such as its score.
+/// Like [`all_fields`], without index metadata fields such as the score.
 pub(super) fn content(
     document: &ValueRef<'_>,
     definition: &Definition,
@@ -111,7 +111,7 @@ pub(super) fn content(
     fields
 }
 
-/// What a path leads to: the first value, or from dialect 3 on an array of all.
+/// Renders a path's first match or, from dialect 3 on, an array of all matches.
 fn json_text(json: &Json, path: &[u8], dialect: Dialect) -> Option<Vec<u8>> {
     let found = places(json, path);
     let first = found.first()?;

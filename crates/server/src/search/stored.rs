@@ -1,6 +1,7 @@
-//! Definitions of indexes in the form that Redis's module has for them: in snapshots, and in the sentinels' log.
+//! Serialization of index definitions: for snapshots, in the format of Redis's module, and for the
+//! sentinels' log.
 //!
-//! What is read becomes the words of `FT.CREATE`, so there is one place that judges definitions.
+//! Decoded definitions become `FT.CREATE` arguments, so a single parser validates them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 use super::catalog::Catalog;
 use super::{Search, SearchIndex};
 
-/// The form of what a cluster keeps.
+/// Format version of the cluster payload.
 const PAYLOAD: u8 = 1;
 
 const INDEXES: (&str, u64) = ("ft_index0", 23);
 const DICTIONARIES: (&str, u64) = ("scdtype00", 1);
 
-/// The place of a language is its number.
+/// Languages, indexed by their serialized ID.
 const LANGUAGES: &[&str] = &[
     "english",
     "arabic",
@@ -55,7 +56,7 @@ const LANGUAGES: &[&str] = &[
     "yiddish",
 ];
 
-/// Bits of an index.
+/// Index flags.
 mod index_bit {
     pub(super) const OFFSETS: u64 = 1;
     pub(super) const FIELDS: u64 = 2;
@@ -74,7 +75,7 @@ mod index_bit {
     pub(super) const TEXTS: u64 = 0x8_0000;
 }
 
-/// Bits of a field.
+/// Field flags.
 mod field_bit {
     pub(super) const SORTABLE: u64 = 1;
     pub(super) const NO_STEM: u64 = 2;
@@ -86,7 +87,7 @@ mod field_bit {
     pub(super) const MISSING: u64 = 512;
 }
 
-/// Types of fields.
+/// Field types.
 mod kind {
     pub(super) const TEXT: u64 = 1;
     pub(super) const NUMERIC: u64 = 2;
@@ -96,21 +97,21 @@ mod kind {
     pub(super) const SHAPE: u64 = 32;
 }
 
-/// For fields that are not sorted by.
+/// The sort index of a field that is not sortable.
 const NO_PLACE: u64 = u64::MAX;
-/// The timeout of an index that does not end.
+/// The timeout of an index that is not `TEMPORARY`.
 const NO_TIMEOUT: u64 = (-1000i64).cast_unsigned();
-/// Room that Redis reserves for vectors.
+/// The initial vector capacity that Redis reserves.
 const CAPACITY: u64 = 1024;
 
 /// An index as it was stored.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct StoredIndex {
     pub(crate) name: Vec<u8>,
-    /// What stands behind the name in `FT.CREATE`.
+    /// The `FT.CREATE` arguments after the name.
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) aliases: Vec<Vec<u8>>,
-    /// Words with their groups of synonyms.
+    /// Terms and their synonym groups.
     pub(crate) synonyms: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
 
@@ -124,7 +125,7 @@ impl StoredIndex {
         Ok(definition)
     }
 
-    /// Each word with each of its groups.
+    /// All (term, group) pairs.
     fn groups(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.synonyms.iter().flat_map(|(word, groups)| {
             groups.iter().map(move |group| (word.as_slice(), group.as_slice()))
@@ -132,21 +133,21 @@ impl StoredIndex {
     }
 }
 
-/// All that a data set says of search.
+/// All search definitions of a dataset.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct StoredSearch {
     pub(crate) indexes: Vec<StoredIndex>,
     pub(crate) dictionaries: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
 
-/// A change of the definitions. Whoever makes it has looked whether it fits.
+/// A change to the definitions, already validated by the caller.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Change<'a> {
     Create {
         name: &'a [u8],
         words: &'a [&'a [u8]],
     },
-    /// More fields; `scans`: also of the documents that there are.
+    /// Adds fields. `scans` also reindexes existing documents.
     Alter {
         name: &'a [u8],
         words: &'a [&'a [u8]],
@@ -158,15 +159,15 @@ pub(crate) enum Change<'a> {
         name: &'a [u8],
     },
     Unalias(&'a [u8]),
-    /// More words of a group.
+    /// Adds terms to a synonym group.
     Synonyms {
         name: &'a [u8],
         group: &'a [u8],
         words: &'a [&'a [u8]],
-        /// Also for the documents that there are. What is stored is always for all.
+        /// Also applies to existing documents. Stored synonyms always do.
         for_all: bool,
     },
-    /// Words of a dictionary are added, or removed.
+    /// Adds or removes dictionary terms.
     Words {
         name: &'a [u8],
         words: &'a [&'a [u8]],
@@ -234,7 +235,7 @@ impl StoredSearch {
         self.indexes.iter_mut().for_each(|index| index.aliases.retain(|one| one != alias));
     }
 
-    /// In the form in which a cluster keeps it.
+    /// Encodes the cluster payload.
     fn to_payload(&self) -> Vec<u8> {
         let index = |index: &StoredIndex| {
             let StoredIndex { name, words, aliases, synonyms } = index.clone();
@@ -244,7 +245,7 @@ impl StoredSearch {
         postcard::to_allocvec(&(PAYLOAD, indexes, &self.dictionaries)).expect("plain data")
     }
 
-    /// Reads what [`StoredSearch::to_payload`] has made. `None` if it is in another form.
+    /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
     fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
         type Words = Vec<Vec<u8>>;
         type Lists = Vec<(Vec<u8>, Words)>;
@@ -256,10 +257,10 @@ impl StoredSearch {
         Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
     }
 
-    /// Takes over what a module has left in a data set.
+    /// Reads the search module's data from a snapshot.
     ///
     /// # Errors
-    /// When it is not in a form that is known.
+    /// If the format is unknown.
     pub(crate) fn read(&mut self, mut data: ModuleData) -> Result<(), InvalidParts> {
         if data.is_empty() {
             return Ok(());
@@ -293,7 +294,7 @@ impl StoredSearch {
         Ok(())
     }
 
-    /// The commands that make it again.
+    /// The commands that recreate these definitions.
     pub(crate) fn commands(&self) -> Vec<Vec<Vec<u8>>> {
         let word = |word: &str| word.as_bytes().to_vec();
         let mut commands = Vec::new();
@@ -326,7 +327,7 @@ pub fn index_commands(data: ModuleData) -> Result<Vec<Vec<Vec<u8>>>, InvalidPart
     Ok(search.commands())
 }
 
-/// A text, which ends with a zero byte.
+/// Reads a NUL-terminated string.
 fn text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     let mut text = parts.string()?;
     if text.last() == Some(&0) {
@@ -335,7 +336,7 @@ fn text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     Ok(text)
 }
 
-/// A text that may be missing.
+/// Reads an optional string.
 fn text_if_any<R: ReadParts>(parts: &mut R) -> Result<Option<Vec<u8>>, R::Error> {
     if parts.number()? == 0 { Ok(None) } else { text(parts).map(Some) }
 }
@@ -362,7 +363,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     }
     words.extend([b"SCORE".to_vec(), parts.double()?.to_string().into_bytes()]);
     let language = usize::try_from(parts.number()?).ok().and_then(|at| LANGUAGES.get(at));
-    let language = language.ok_or(InvalidParts("an index in a language that is not known"))?;
+    let language = language.ok_or(InvalidParts("an index in an unknown language"))?;
     words.extend([b"LANGUAGE".to_vec(), language.as_bytes().to_vec()]);
     if flags & index_bit::STOP_WORDS != 0 {
         let count = parts.number()?;
@@ -413,7 +414,7 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
             say(&parts.double()?.to_string());
             if options & field_bit::PHONETIC != 0 {
                 say("PHONETIC");
-                // All languages sound alike there.
+                // Redis uses the same phonetic matcher for all languages.
                 say("dm:en");
             }
         }
@@ -423,7 +424,7 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
             let flags = parts.number()?;
             let separator = parts.string()?;
             say("TAG");
-            // JSON documents have none.
+            // JSON indexes have no default separator.
             if separator != [0] {
                 say("SEPARATOR");
                 words.push(separator);
@@ -448,7 +449,7 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
         (field_bit::UNNORMALIZED, "UNF"),
         (field_bit::NO_INDEX, "NOINDEX"),
     ] {
-        // Numbers and places are always sorted as they are.
+        // Numeric and geo fields are never normalized.
         let is_said =
             options & bit != 0 && (word != "UNF" || ![kind::NUMERIC, kind::GEO].contains(&kind));
         words.extend(is_said.then(|| word.as_bytes().to_vec()));
@@ -503,7 +504,7 @@ fn read_vector<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<
 
 // --- writing
 
-/// Writes texts, each with a zero byte behind it.
+/// Writes a NUL-terminated string.
 fn put(out: &mut dyn WriteParts, text: &[u8]) {
     out.string(&[text, b"\0"].concat());
 }
@@ -516,7 +517,7 @@ fn put_if_any(out: &mut dyn WriteParts, text: Option<&[u8]>) {
 }
 
 impl Search {
-    /// Writes all definitions into a data set. The caller is inside an action of the barrier.
+    /// Writes all definitions to a snapshot. Call in a barrier action.
     pub(crate) fn save(&self, writer: &mut Writer) {
         let catalog = self.catalog.read();
         if !catalog.indexes.is_empty() {
@@ -536,15 +537,15 @@ impl Search {
         catalog.dictionaries.save(&mut dictionaries);
         let mut stored = StoredSearch::default();
         for data in [indexes, dictionaries] {
-            stored.read(data).expect("what was written can be read");
+            stored.read(data).expect("definitions round-trip");
         }
         stored
     }
 
-    /// Changes the definitions of this node. The caller is inside an action of the barrier.
+    /// Changes this node's definitions. Call in a barrier action.
     ///
     /// # Errors
-    /// When the change does not fit.
+    /// If the change is invalid.
     pub(crate) fn change(&self, change: &Change<'_>) -> Result<(), SearchError> {
         match *change {
             Change::Create { name, words } => {
@@ -581,19 +582,19 @@ impl Search {
         Ok(())
     }
 
-    /// What the cluster is to keep after a change, and the version of which it is made.
+    /// Returns the base version and the new cluster payload for a change.
     pub(crate) fn changed(&self, change: &Change<'_>) -> (u64, Vec<u8>) {
         let (version, mut stored) = (self.cluster_version(), self.stored());
         stored.change(change);
         (version, stored.to_payload())
     }
 
-    /// The definitions of the cluster take the place of the node's. Indexes that are as they were keep their
-    /// documents. The caller is inside an action of the barrier.
+    /// Replaces the node's definitions with the cluster's. Unchanged indexes keep their documents.
+    /// Call in a barrier action.
     pub(crate) fn take_common(&self, version: u64, payload: &[u8]) {
         self.of_cluster.store(version, Ordering::Release);
         let Some(stored) = StoredSearch::from_payload(payload) else {
-            tracing::error!("the cluster's indexes are in a form that is not known here");
+            tracing::error!("the cluster's indexes are in an unknown format");
             return;
         };
         let names: BTreeSet<&[u8]> = stored.indexes.iter().map(|index| &*index.name).collect();
@@ -606,7 +607,7 @@ impl Search {
         for index in &stored.indexes {
             let Ok(definition) = index.definition() else {
                 let name = String::from_utf8_lossy(&index.name);
-                tracing::error!(%name, "an index of the cluster is not understood here");
+                tracing::error!(%name, "cannot parse a cluster index definition");
                 continue;
             };
             let is_same = |known: &Arc<SearchIndex>| {
@@ -617,11 +618,12 @@ impl Search {
                 Some(known) => {
                     for (word, group) in index.groups() {
                         if let Err(error) = known.update_synonyms(group, &[word], true) {
-                            tracing::error!(%error, "a synonym of the cluster is not taken");
+                            tracing::error!(%error, "cannot apply a cluster synonym");
                         }
                     }
                 }
-                // Also with `SKIPINITIALSCAN`: keys that were written after the command may have come before this.
+                // Scan even with `SKIPINITIALSCAN`: keys written after the command may have arrived
+                // before the definition.
                 None => self.put_index(&index.name, definition, true),
             }
             let mut catalog = self.catalog.write();
@@ -632,14 +634,14 @@ impl Search {
         self.take_dictionaries(&stored);
     }
 
-    /// The definitions of a data set take the place of those that there are. The caller is inside an action of the
-    /// barrier, or nobody is served yet.
+    /// Replaces the definitions with those of a loaded dataset. Call in a barrier action, or before
+    /// serving clients.
     ///
     /// # Errors
-    /// When an index cannot be made.
+    /// If an index definition is invalid.
     pub(crate) fn take_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
         if self.cluster_version() > 0 {
-            // The cluster says which there are.
+            // The cluster's definitions take precedence.
             return Ok(());
         }
         self.clear();
@@ -791,7 +793,7 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
             *texts += 1;
         }
         FieldKind::Tag(options) => {
-            // The other bits have Redis cut off spaces, which it always does.
+            // The other bits make Redis trim whitespace, which it always does.
             out.number(6 | u64::from(options.case_sensitive));
             out.string(&[options.separator.unwrap_or(0)]);
         }
@@ -830,7 +832,7 @@ mod tests {
 
     use super::*;
 
-    /// What a data set with this index says of it.
+    /// Round-trips an index definition through a snapshot.
     fn stored(words: &str) -> StoredIndex {
         let keyspace = Box::leak(Box::new(slotward_keyspace::Keyspace::new(1, 1)));
         let lazy_free = crate::platform::lazy_free::LazyFree::start(Default::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Connections to other servers that are used again for a while: by `MIGRATE`, and to ask other masters.
+//! A pool of connections to other servers, for `MIGRATE` and for fan-out to other masters.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -7,21 +7,22 @@ use parking_lot::Mutex;
 use slotward_tls::Wire;
 use tokio::net::TcpStream;
 
-/// How long a connection is kept for the next call.
+/// Idle timeout of a cached connection.
 const KEPT_FOR: Duration = Duration::from_secs(10);
-/// How many are kept.
+/// Maximum number of cached connections.
 const KEPT_MAX: usize = 64;
 
-/// What a connection is for. Whoever has said a password on one has rights there that others must not get.
+/// A connection's purpose. Purposes do not share connections, since an authenticated one carries
+/// permissions that others must not get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// `MIGRATE`.
     Keys,
-    /// Questions about the slots of other masters.
+    /// Fan-out queries to other masters.
     Questions,
 }
 
-/// Connections to other servers that the next call may use.
+/// Idle connections available for reuse.
 #[derive(Debug, Default)]
 pub(crate) struct CachedSockets {
     kept: Mutex<Vec<CachedSocket>>,
@@ -38,7 +39,7 @@ struct CachedSocket {
 }
 
 impl CachedSockets {
-    /// How many there are for this.
+    /// The number of cached connections for `purpose`.
     pub(crate) fn count(&self, purpose: Purpose) -> usize {
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -53,7 +54,7 @@ impl CachedSockets {
         self.count.store(kept.len(), Ordering::Relaxed);
     }
 
-    /// One to this server, if there is one for this.
+    /// Takes a cached connection to this server for `purpose`, if any.
     pub(crate) fn take(&self, purpose: Purpose, host: &str, port: u16) -> Option<Wire> {
         let mut kept = self.kept.lock();
         self.tidy(&mut kept);
@@ -65,9 +66,9 @@ impl CachedSockets {
         TcpStream::from_std(link.stream).ok().map(Wire::Plain)
     }
 
-    /// Keeps one for a while.
+    /// Returns a connection to the pool.
     pub(crate) fn keep(&self, purpose: Purpose, host: &str, port: u16, stream: Wire) {
-        // A session under TLS stays with the thread that has begun it.
+        // A TLS session is tied to the thread that started it.
         let Wire::Plain(stream) = stream else { return };
         let Ok(stream) = stream.into_std() else { return };
         let mut kept = self.kept.lock();

@@ -1,7 +1,8 @@
-//! What all clients hold in memory together, and who goes when it is too much (`maxmemory-clients`).
+//! Client memory accounting and client eviction (`maxmemory-clients`).
 //!
-//! With every batch a connection adds to a sum what it holds more than before; nothing is done without a
-//! limit. When the sum exceeds the limit everything is counted anew, and the largest go first.
+//! After each batch, a connection adds its change in usage to a running total; this is skipped
+//! without a limit. When the total exceeds the limit, it is recomputed and the largest clients are
+//! evicted first.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +14,7 @@ use crate::platform::clock;
 use crate::services::clients::{Client, Clients, mark};
 use crate::services::stats::Stats;
 
-/// A connection may hold another amount now.
+/// Updates the total after a connection's memory usage may have changed.
 #[inline]
 pub(crate) fn note(clients: &Clients, stats: &Stats, limit: Option<u64>, client: &Client) {
     if let Some(limit) = limit {
@@ -32,7 +33,7 @@ fn note_against(clients: &Clients, stats: &Stats, limit: u64, client: &Client) {
     }
 }
 
-/// So much was put into mailboxes, whose owners may not notice.
+/// Accounts for bytes queued in mailboxes, which their connections may not report themselves.
 pub(crate) fn note_mail(clients: &Clients, stats: &Stats, limit: Option<u64>, bytes: u64) {
     let Some(limit) = limit else { return };
     if clients.memory.fetch_add(bytes, Ordering::Relaxed).wrapping_add(bytes) > limit {
@@ -40,9 +41,9 @@ pub(crate) fn note_mail(clients: &Clients, stats: &Stats, limit: Option<u64>, by
     }
 }
 
-/// Counts what clients hold and ends the largest until the rest is within the limit.
+/// Recomputes client memory and evicts the largest clients until the total is within the limit.
 pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
-    // Who finds somebody at it leaves it to him.
+    // Skip if another thread is already evicting.
     let Some(_alone) = clients.evicting.try_lock() else { return };
     let mut known: Vec<(u64, Arc<Client>)> = clients
         .all()
@@ -68,7 +69,8 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     clients.memory.store(sum, Ordering::Relaxed);
 }
 
-/// Ends a client that has left too much unread for too long, if it does nothing that would show it.
+/// Disconnects a client that has exceeded the soft output buffer limit for too long. Catches idle
+/// clients, which do not run this check themselves.
 pub(crate) fn check(stats: &Stats, client: &Client, settings: &Settings) {
     let since = client.over_since.load(Ordering::Relaxed);
     if since == 0 {
@@ -92,7 +94,7 @@ mod tests {
     fn the_largest_go_first_and_the_exempt_stay() {
         let (clients, stats) = (Clients::default(), Stats::new(1, 0));
         let holding = |bytes: u64| {
-            // No socket has this number.
+            // An unused file descriptor.
             let client = clients.enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
             client.queued_bytes.store(bytes, Ordering::Relaxed);
             client

@@ -1,6 +1,6 @@
-//! The connected clients, as `CLIENT LIST` shows them and `CLIENT KILL` finds them.
+//! The registry of connected clients, for `CLIENT LIST` and `CLIENT KILL`.
 //!
-//! A connection's own task owns everything about it; what others may see or ask of it lies here, in
+//! A connection's task owns its state. The part that other threads need is published here, in
 //! atomics that the task updates once per batch.
 #![allow(unsafe_code)]
 
@@ -25,45 +25,45 @@ use crate::platform::stream::Peer;
 use crate::services::acl::Account;
 use crate::services::stats::{Counter, Stats};
 
-/// Properties of a connection that others look at; bits of [`Client::marks`].
+/// Connection flags visible to other threads; bits of [`Client::marks`].
 pub(crate) mod mark {
     /// Queues commands after `MULTI`.
     pub(crate) const MULTI: u32 = 1;
-    /// Follows us.
+    /// A replica of this node.
     pub(crate) const REPLICA: u32 = 1 << 1;
-    /// We follow it.
+    /// This node's master.
     pub(crate) const MASTER: u32 = 1 << 2;
     /// Waits in a blocking command.
     pub(crate) const BLOCKED: u32 = 1 << 3;
-    /// Said `READONLY`.
+    /// Sent `READONLY`.
     pub(crate) const READONLY: u32 = 1 << 4;
-    /// Said `CLIENT NO-EVICT ON`.
+    /// Sent `CLIENT NO-EVICT ON`.
     pub(crate) const NO_EVICT: u32 = 1 << 5;
-    /// Said `CLIENT NO-TOUCH ON`.
+    /// Sent `CLIENT NO-TOUCH ON`.
     pub(crate) const NO_TOUCH: u32 = 1 << 6;
     /// A watched key has changed.
     pub(crate) const DIRTY: u32 = 1 << 7;
     /// Will be closed once its reply is written.
     pub(crate) const CLOSING: u32 = 1 << 8;
-    /// Came over a Unix socket.
+    /// Connected over a Unix socket.
     pub(crate) const UNIX: u32 = 1 << 9;
-    /// Has subscribed to something.
+    /// Has at least one subscription.
     pub(crate) const SUBSCRIBED: u32 = 1 << 10;
-    /// Keeps copies of keys (`CLIENT TRACKING`).
+    /// Uses client-side caching (`CLIENT TRACKING`).
     pub(crate) const TRACKING: u32 = 1 << 11;
-    /// Hears of all changes under some prefixes.
+    /// Tracks in broadcast mode (`BCAST`).
     pub(crate) const BROADCAST: u32 = 1 << 12;
-    /// Does not want to hear of its own changes.
+    /// Gets no invalidations for its own writes (`NOLOOP`).
     pub(crate) const NO_LOOP: u32 = 1 << 13;
-    /// Who should hear for it is gone.
+    /// Its tracking redirect target has disconnected.
     pub(crate) const REDIRECT_BROKEN: u32 = 1 << 14;
-    /// Is shown all commands.
+    /// In `MONITOR` mode.
     pub(crate) const MONITOR: u32 = 1 << 16;
-    /// Speaks TLS.
+    /// Connected over TLS.
     pub(crate) const TLS: u32 = 1 << 15;
-    /// It comes by IPv6.
+    /// Connected over IPv6.
     pub(crate) const IPV6: u32 = 1 << 17;
-    /// What it waits for ends at a certain moment, whatever happens.
+    /// Blocked with a timeout.
     pub(crate) const TIMED: u32 = 1 << 18;
 }
 
@@ -86,18 +86,19 @@ pub(crate) const LETTERS: &[(u32, char)] = &[
     (mark::NO_TOUCH, 'T'),
 ];
 
-/// What the rest of the node knows of one connection.
+/// The state of a connection that is visible to the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// Never used twice by one process.
     pub(crate) id: u64,
     peer: Peer,
-    /// Once somebody has asked for them.
+    /// The formatted addresses, computed lazily.
     address: OnceLock<Box<str>>,
     local: OnceLock<Box<str>>,
     /// When it connected.
     pub(crate) since: UnixMillis,
-    /// Removed before the socket is closed, so that nobody shuts down a stranger's.
+    /// Cleared before the socket is closed, so that a reused descriptor is never shut down by
+    /// mistake.
     socket: Mutex<Option<RawFd>>,
     killed: AtomicBool,
     /// See [`mark`].
@@ -106,51 +107,52 @@ pub(crate) struct Client {
     pub(crate) db: AtomicU16,
     /// 2 or 3.
     pub(crate) protocol: AtomicU8,
-    /// The last command, by number; `u16::MAX` before the first.
+    /// ID of the last command; `u16::MAX` before the first.
     pub(crate) last_command: AtomicU16,
-    /// When it last sent something.
+    /// Time of the last request.
     pub(crate) last_active: AtomicI64,
-    /// How many commands are queued, -1 outside `MULTI`.
+    /// Number of queued commands; -1 outside `MULTI`.
     pub(crate) queued: AtomicI32,
-    /// How many keys are watched.
+    /// Number of watched keys.
     pub(crate) watched: AtomicU32,
     /// Bytes received that are not executed yet.
     pub(crate) input_bytes: AtomicU32,
-    /// Bytes that are reserved for more.
+    /// Spare capacity of the input buffer.
     pub(crate) input_room: AtomicU32,
     /// Bytes of queued commands.
     pub(crate) queued_bytes: AtomicU64,
-    /// Bytes of what it has subscribed to, watches and has told of.
+    /// Bytes used by subscriptions, watched keys and tracking state.
     pub(crate) kept_bytes: AtomicU64,
-    /// What it held when that was last added up.
+    /// Memory usage as last added to the total.
     pub(crate) noted_bytes: AtomicU64,
-    /// Since when more replies wait than the soft limit allows, on the steady clock; 0 if they do not.
+    /// Monotonic time at which pending output first exceeded the soft limit; 0 if it is within the
+    /// limit.
     pub(crate) over_since: AtomicU64,
     /// Bytes received, bytes sent, commands executed.
     pub(crate) traffic: [Counter; 3],
-    /// Bytes of replies that the socket has not taken yet.
+    /// Reply bytes not yet written to the socket.
     pub(crate) output_bytes: AtomicU64,
-    /// Bytes of messages that wait for it.
+    /// Bytes of queued push messages.
     pub(crate) mail_bytes: AtomicU64,
-    /// How many subscriptions it has, by [`Scope::index`].
+    /// Subscription counts, by [`Scope::index`].
     pub(crate) subscriptions: [AtomicU32; 3],
-    /// Who hears for it of changed keys; 0 for itself.
+    /// ID of the client that receives its invalidations; 0 for itself.
     pub(crate) redirect: AtomicU64,
     /// The worker that serves it.
     pub(crate) worker: u16,
-    /// The host at which it is told to find every node, if not at those that they announced.
+    /// The host reported to this client for every node, overriding their announced addresses.
     pub(crate) told_host: OnceLock<Arc<str>>,
-    /// The common name in the certificate that it has shown, if it has shown one.
+    /// The common name of the client certificate, if any.
     pub(crate) certificate_name: OnceLock<Box<str>>,
-    /// Who it is; nobody before it has said so.
+    /// The authenticated user; `None` before authentication.
     pub(crate) account: ArcSwapOption<Account>,
-    /// What it has called itself.
+    /// The client-supplied names.
     pub(crate) names: Mutex<Names>,
-    /// What it waits for. Only who blocks clients knows what that is.
+    /// The current blocking wait. Its type is known only to the blocking code.
     blocked: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
 }
 
-/// What a client says of itself.
+/// Client-supplied identification.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Names {
     /// `CLIENT SETNAME`.
@@ -162,11 +164,11 @@ pub(crate) struct Names {
 }
 
 impl Client {
-    /// What it holds in memory.
+    /// The client's memory usage.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        /// Its task, and its place in our lists.
+        /// Overhead of the task and the registry entry.
         const TASK_BYTES: u64 = 2048;
-        /// What is executed at once lies in buffers that the worker lends.
+        /// Input up to this size is in buffers borrowed from the worker.
         const LENT_BYTES: u64 = 16 << 10;
         let input = u64::from(self.input_bytes.load(Ordering::Relaxed))
             + u64::from(self.input_room.load(Ordering::Relaxed));
@@ -179,7 +181,7 @@ impl Client {
             + TASK_BYTES
     }
 
-    /// Whether more replies wait than the limit allows, or have for too long.
+    /// Whether pending output exceeds the hard limit, or has exceeded the soft limit for too long.
     pub(crate) fn exceeds(&self, limit: &BufferLimit) -> bool {
         let bytes = self.output_bytes.load(Ordering::Relaxed);
         if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
@@ -198,7 +200,7 @@ impl Client {
         now.since(Millis(since)).0 >= limit.soft_seconds.saturating_mul(1000)
     }
 
-    /// Ends it because too much waits for it.
+    /// Disconnects the client for exceeding its output buffer limit.
     pub(crate) fn give_up(&self, stats: &Stats, why: &str) {
         tracing::warn!(client = self.id, "closing a client: {why}");
         stats.outputs_exceeded.fetch_add(1, Ordering::Relaxed);
@@ -241,14 +243,14 @@ impl Client {
         }
     }
 
-    /// Stands for the master while its stream is applied; nobody lists it.
+    /// An unlisted pseudo-client that represents the master while its stream is applied.
     pub(crate) fn of_the_master() -> Arc<Client> {
         let client = Client::new(0, None, Peer::Named("".into()), UnixMillis(0), 0);
         client.mark(mark::MASTER, true);
         Arc::new(client)
     }
 
-    /// Its user and address, in words.
+    /// The user and address, for messages.
     pub(crate) fn who(&self) -> String {
         format!("{} from {}", self.user(), self.address())
     }
@@ -261,7 +263,7 @@ impl Client {
         }
     }
 
-    /// Our own.
+    /// The local address.
     pub(crate) fn local(&self) -> &str {
         match &self.peer {
             Peer::Tcp(_) => self.local.get_or_init(|| {
@@ -275,7 +277,7 @@ impl Client {
         self.with_socket(|socket| rustix::net::getsockname(socket).ok()?.try_into().ok())
     }
 
-    /// The connection does not end before this copy is closed, too.
+    /// Duplicates the socket. The connection stays open until the duplicate is closed too.
     pub(crate) fn copy_socket(&self) -> Option<OwnedFd> {
         self.with_socket(|socket| socket.try_clone_to_owned().ok())
     }
@@ -294,7 +296,7 @@ impl Client {
         }
     }
 
-    /// Notes that it speaks TLS, and the name in its certificate.
+    /// Records that the connection uses TLS, and the name in its certificate.
     pub(crate) fn note_tls(&self, certificate_name: Option<String>) {
         self.mark(mark::TLS, true);
         if let Some(name) = certificate_name {
@@ -302,7 +304,7 @@ impl Client {
         }
     }
 
-    /// Notes how it reaches other nodes, coming from where it does.
+    /// Records the client's address family and the host to announce to it.
     pub(crate) fn note_origin(&self, settings: &Settings) {
         let Peer::Tcp(peer) = self.peer else { return };
         let from = peer.ip();
@@ -312,7 +314,7 @@ impl Client {
         }
     }
 
-    /// Where it stands, for what it is told of other nodes.
+    /// The client's network context, which determines the node addresses reported to it.
     pub(crate) fn viewpoint(&self, settings: &Settings) -> Viewpoint {
         Viewpoint {
             host: self.told_host.get().cloned(),
@@ -340,24 +342,26 @@ impl Client {
         }
     }
 
-    /// What it waits for in a blocking command, if it does.
+    /// The client's blocking wait, if it is blocked.
     pub(crate) fn blocked(&self) -> Option<Arc<dyn Any + Send + Sync>> {
         if self.is(mark::BLOCKED) { self.blocked.lock().as_ref()?.upgrade() } else { None }
     }
 
-    /// Notes what it waits for, until [`Client::end_wait`]. `is_timed`: it ends at a certain moment.
+    /// Marks the client as blocked until [`Client::clear_blocked`]. `is_timed` means the wait has a
+    /// timeout.
     pub(crate) fn set_blocked(&self, wait: Weak<dyn Any + Send + Sync>, is_timed: bool) {
         *self.blocked.lock() = Some(wait);
         self.mark(mark::TIMED, is_timed);
         self.mark(mark::BLOCKED, true);
     }
 
-    /// It does not wait any more.
+    /// Marks the client as no longer blocked.
     pub(crate) fn end_wait(&self) {
         self.mark(mark::BLOCKED | mark::TIMED, false);
     }
 
-    /// Ends the connection from outside: its task finds the socket at its end.
+    /// Kills the connection from another task by shutting its socket down; its own task then reads
+    /// EOF.
     pub(crate) fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         let socket = self.socket.lock();
@@ -366,25 +370,25 @@ impl Client {
             // socket down has no memory effects.
             let status = unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
             if status != 0 {
-                tracing::debug!(client = self.id, "the killed client was gone already");
+                tracing::debug!(client = self.id, "the killed client had already disconnected");
             }
         }
     }
 
-    /// Notes how much it has sent that is not executed yet, and how much room there is for more.
+    /// Records the input buffer's unprocessed bytes and spare capacity.
     #[inline]
     pub(crate) fn note_input(&self, bytes: usize, room: usize) {
         self.input_bytes.store(u32::try_from(bytes).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.input_room.store(u32::try_from(room).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
-    /// Whether somebody has killed it.
+    /// Whether the client has been killed.
     #[inline]
     pub(crate) fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// It has a socket again. If it was killed meanwhile, that is carried out now.
+    /// Reattaches a socket, and completes a kill that happened in the meantime.
     pub(crate) fn set_socket(&self, socket: RawFd) {
         *self.socket.lock() = Some(socket);
         if self.is_killed() {
@@ -397,12 +401,12 @@ impl Client {
         self.socket.lock().take();
     }
 
-    /// What `CLIENT GETREDIR` tells: -1 without tracking.
+    /// The reply to `CLIENT GETREDIR`: -1 without tracking.
     pub(crate) fn redirection(&self) -> i64 {
         if self.is(mark::TRACKING) { self.redirect.load(Ordering::Relaxed) as i64 } else { -1 }
     }
 
-    /// The kind that `CLIENT LIST TYPE` and `CLIENT KILL TYPE` know.
+    /// The client type for `CLIENT LIST TYPE` and `CLIENT KILL TYPE`.
     pub(crate) fn kind(&self) -> &'static str {
         if self.is(mark::MASTER) {
             "master"
@@ -422,7 +426,7 @@ impl Client {
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
-    /// The name of its user. Who has not said who it is counts as the default one.
+    /// The username; `default` for an unauthenticated client.
     pub(crate) fn user(&self) -> String {
         let account = self.account.load();
         account.as_ref().map_or_else(|| "default".to_owned(), |account| account.shown_name())
@@ -474,21 +478,21 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     next_id: AtomicU64,
-    /// What they hold, as far as it has been added up.
+    /// Running total of client memory.
     pub(crate) memory: AtomicU64,
-    /// Held while somebody looks for the largest.
+    /// Held during client eviction.
     pub(crate) evicting: Mutex<()>,
     known: RwLock<BTreeMap<u64, Arc<Client>>>,
-    /// How many of them there are: whoever lets clients in waits for no lock.
+    /// The number of registered clients, which the acceptor can read without a lock.
     known_count: AtomicUsize,
-    /// How many have been let in, but are not known yet.
+    /// Connections accepted but not yet registered.
     pub(crate) arriving: AtomicUsize,
     /// Whether workers serve them through `io_uring`.
     pub(crate) uses_io_uring: AtomicBool,
 }
 
 impl Clients {
-    /// Enters a new connection.
+    /// Registers a new connection.
     pub(crate) fn enter(
         &self,
         socket: RawFd,
@@ -505,7 +509,7 @@ impl Clients {
         client
     }
 
-    /// Takes a connection out.
+    /// Unregisters a connection.
     pub(crate) fn leave(&self, id: u64) {
         if let Some(client) = self.known.write().remove(&id) {
             let bytes = client.noted_bytes.swap(0, Ordering::Relaxed);
@@ -514,29 +518,29 @@ impl Clients {
         }
     }
 
-    /// Ends a connection. Nobody sees it any more, whatever its own task is doing.
+    /// Kills a connection and unregisters it immediately, without waiting for its task.
     pub(crate) fn end(&self, client: &Client) {
         client.kill();
         self.leave(client.id);
     }
 
-    /// The connection with this number, if there is one.
+    /// Looks up a connection by ID.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.known.read().get(&id).cloned()
     }
 
-    /// How many there are.
+    /// The number of connections.
     pub(crate) fn count(&self) -> usize {
         self.known_count.load(Ordering::Relaxed) + self.arriving.load(Ordering::Relaxed)
     }
 
-    /// All of them, oldest first.
+    /// All clients, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
         self.known.read().values().cloned().collect()
     }
 
-    /// A part of them, `most` at most, that goes on behind the number `after`, and leaves the last one's there;
-    /// at the end it begins again.
+    /// Returns up to `limit` clients with IDs above the cursor `after`, and advances it. The cursor
+    /// wraps to 0 at the end.
     pub(crate) fn next(&self, after: &mut u64, most: usize) -> Vec<Arc<Client>> {
         let known = self.known.read();
         let part: Vec<_> =
@@ -545,40 +549,40 @@ impl Clients {
         part
     }
 
-    /// What they are and hold together.
+    /// Aggregates statistics over all clients.
     pub(crate) fn crowd(&self) -> Crowd {
         let mut crowd = Crowd::default();
-        // One look at each: they may be many, and others wait meanwhile.
+        // A single pass: there may be many clients, and the lock blocks writers.
         self.known.read().values().for_each(|client| crowd.add(client));
         crowd
     }
 }
 
-/// All connections together, as `INFO` and `MEMORY` tell of them.
+/// Totals over all connections, for `INFO` and `MEMORY`.
 #[derive(Debug, Default)]
 pub(crate) struct Crowd {
-    /// How many there are.
+    /// All connections.
     pub(crate) all: u64,
-    /// How many are clients, and neither replicas nor the master.
+    /// Connections other than replicas and the master.
     pub(crate) clients: u64,
-    /// How many wait in a blocking command.
+    /// Blocked clients.
     pub(crate) blocked: u64,
-    /// How many of these wait until a certain moment at most.
+    /// Blocked clients with a timeout.
     pub(crate) with_timeout: u64,
-    /// How many have subscribed to something.
+    /// Clients with subscriptions.
     pub(crate) subscribed: u64,
-    /// How many watch keys, and how many keys.
+    /// Clients watching keys, and the number of watched keys.
     pub(crate) watching: u64,
     pub(crate) watched: u64,
-    /// The most that one has sent and is not executed.
+    /// Largest pending input of any client.
     pub(crate) input_max: u64,
-    /// The most that waits for one.
+    /// Largest pending output of any client.
     pub(crate) output_max: u64,
-    /// What they hold.
+    /// Total memory usage.
     pub(crate) memory_bytes: u64,
-    /// What the one holds that holds most, and its id.
+    /// Memory usage and ID of the largest client.
     pub(crate) largest: (u64, u64),
-    /// How many each worker has.
+    /// Connections per worker.
     pub(crate) by_worker: Vec<u64>,
 }
 

@@ -1,6 +1,6 @@
-//! Which keys go first when `maxmemory` is reached: the policy, and the best candidates so far.
+//! Eviction policies and the candidate pool for `maxmemory`.
 //!
-//! Touches no key: see `execution::eviction`.
+//! Keys are removed in `execution::eviction`.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use slotward_config::Settings;
 use slotward_keyspace::{AccessRule, DbIndex, Sampled};
 use slotward_types::UnixMillis;
 
-/// Candidates kept from earlier draws.
+/// Maximum number of candidates retained between samples.
 const POOL: usize = 16;
 
-/// What decides who goes.
+/// The eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// The longest without use, or without change: whichever the rule in force notes.
+    /// Least recently used or modified, depending on the access rule in effect.
     Idle,
-    /// The least used.
+    /// Least frequently used.
     Count,
     /// The next to expire.
     Expiry,
-    /// Chance.
+    /// Random.
     Random,
 }
 
@@ -28,12 +28,12 @@ pub(crate) enum Order {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Policy {
     pub(crate) order: Order,
-    /// Only keys that expire may go.
+    /// Evict only keys with a TTL.
     pub(crate) volatile: bool,
 }
 
 impl Policy {
-    /// The policy of this name; `None` if no key may go.
+    /// Parses a policy name; `None` for `noeviction`.
     pub(crate) fn named(name: &str) -> Option<Policy> {
         let (whose, order) = name.split_once('-')?;
         let order = match order {
@@ -46,7 +46,7 @@ impl Policy {
     }
 }
 
-/// What a use of a key shall note under this policy.
+/// Returns the access metadata to record under the configured policy.
 pub(crate) fn access_rule(settings: &Settings) -> AccessRule {
     let name = settings.maxmemory_policy;
     if name.ends_with("-lfu") {
@@ -61,25 +61,25 @@ pub(crate) fn access_rule(settings: &Settings) -> AccessRule {
     }
 }
 
-/// A key that may be the next to go.
+/// An eviction candidate.
 #[derive(Debug)]
 pub(crate) struct Candidate {
-    /// The higher, the sooner.
+    /// Higher scores are evicted first.
     pub(crate) score: u64,
     pub(crate) db: DbIndex,
     pub(crate) key: Box<[u8]>,
 }
 
-/// The best candidates of the draws so far, ascending.
+/// The best candidates sampled so far, by ascending score.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     pub(crate) candidates: Vec<Candidate>,
-    /// The order they were drawn for.
+    /// The order they were scored for.
     pub(crate) order: Option<Order>,
 }
 
 impl Pool {
-    /// Keeps a key that was drawn if it is among the best.
+    /// Inserts a sampled key if it ranks among the best.
     pub(crate) fn offer(&mut self, score: u64, db: DbIndex, key: &[u8]) {
         let full = self.candidates.len() >= POOL;
         if full && score <= self.candidates[0].score {
@@ -95,15 +95,15 @@ impl Pool {
         self.candidates.insert(at, Candidate { score, db, key: key.into() });
     }
 
-    /// The same for a key as a slot's sample shows it.
+    /// Scores and offers a key from a slot's sample.
     pub(crate) fn offer_sampled(&mut self, order: Order, db: DbIndex, sampled: &Sampled<'_>) {
         let score = score(order, sampled.idle_seconds, sampled.count, sampled.expires_at);
         self.offer(score, db, sampled.key);
     }
 }
 
-/// How long one command may make room. As Redis: half a millisecond at 10, growing by 15 % per
-/// unit from there, without end at 100.
+/// Eviction time limit per command. As in Redis: 0.5 ms at tenacity 10, growing by 15 % per unit
+/// above that, and unlimited at 100.
 pub(crate) fn patience(tenacity: u32) -> Option<Duration> {
     const AT_TEN_US: f64 = 500.0;
     let us = match tenacity {
@@ -114,7 +114,7 @@ pub(crate) fn patience(tenacity: u32) -> Option<Duration> {
     Some(Duration::from_micros(us as u64))
 }
 
-/// How soon a key goes: the higher, the sooner.
+/// Returns a key's eviction score. Higher scores are evicted first.
 pub(crate) fn score(
     order: Order,
     idle_seconds: u32,
@@ -137,7 +137,7 @@ mod tests {
     fn the_pool_keeps_the_best() {
         let mut pool = Pool::default();
         for score in 0..100u64 {
-            // Some order that is neither up nor down.
+            // Insert in unsorted order.
             let score = score * 37 % 100;
             pool.offer(score, DbIndex(0), &score.to_le_bytes());
             pool.offer(score, DbIndex(0), &score.to_le_bytes());

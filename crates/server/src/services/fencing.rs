@@ -19,7 +19,7 @@ pub(crate) const OUTDATED: &str =
 pub(crate) struct Token {
     pub(crate) source: NodeId,
     pub(crate) epoch: Epoch,
-    /// How many of the source's requests had failed without a reply.
+    /// The number of the source's requests that had failed without a reply.
     pub(crate) attempt: u64,
 }
 

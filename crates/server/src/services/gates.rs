@@ -1,7 +1,7 @@
-//! Replies that are held back until what they tell of is on disk, or with others of the shard.
+//! Held replies: replies delayed until the writes they reflect are on disk or replicated.
 //!
-//! Connections of one worker wait in a list; whoever has news wakes one task per worker, and that
-//! wakes them: one system call for all.
+//! Each worker keeps a list of waiting connections. A notifier wakes one task per worker, which
+//! wakes them all, so it takes a single system call.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -10,42 +10,42 @@ use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
-/// Where the connections of one worker are found.
+/// The wakeup signal of one worker.
 #[derive(Debug, Default)]
 struct Gate {
     is_awaited: AtomicBool,
     opened: Notify,
 }
 
-/// Where connections wait, by worker.
+/// Per-worker wakeup signals for connections with held replies.
 #[derive(Debug)]
 pub(crate) struct Gates(Vec<Gate>);
 
-/// The connections of a worker that wait.
+/// A worker's waiting connections.
 #[derive(Debug)]
 pub(crate) struct Held {
-    /// Its number.
+    /// The worker's index.
     worker: u16,
     connections: RefCell<Vec<Waker>>,
 }
 
 impl Held {
-    /// Nobody waits on the worker of this number.
+    /// Creates an empty list for this worker.
     pub(crate) fn new(worker: u16) -> Held {
         Held { worker, connections: RefCell::default() }
     }
 }
 
 impl Gates {
-    /// For so many workers.
+    /// Creates one signal per worker.
     pub(crate) fn new(workers: usize) -> Gates {
         Gates((0..workers).map(|_| Gate::default()).collect())
     }
 
-    /// Has everybody who waits look again.
+    /// Wakes all waiters to recheck their condition.
     pub(crate) fn open(&self) {
-        // A connection says that it waits and looks again at what has changed; here it is the other
-        // way round, so one of the two sees the other.
+        // A waiter sets the flag and then rechecks the state; a notifier updates the state and then
+        // checks the flag. So at least one sees the other.
         for gate in &self.0 {
             if gate.is_awaited.swap(false, Ordering::SeqCst) {
                 gate.opened.notify_one();
@@ -53,7 +53,7 @@ impl Gates {
         }
     }
 
-    /// Waits until there is a verdict, which is asked for again whenever the gates open.
+    /// Waits until `verdict` returns `Some`, re-evaluating it on every wakeup.
     pub(crate) async fn pass<T>(&self, held: &Held, verdict: impl Fn() -> Option<T>) -> T {
         poll_fn(|context| {
             if let Some(verdict) = verdict() {
@@ -69,7 +69,7 @@ impl Gates {
         .await
     }
 
-    /// Wakes the connections of a worker when the gates open, for the life of the worker.
+    /// Forwards wakeups to a worker's connections. Runs for the life of the worker.
     pub(crate) async fn attend(&self, held: &Held) {
         let gate = &self.0[usize::from(held.worker)];
         loop {

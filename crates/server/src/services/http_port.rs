@@ -1,4 +1,5 @@
-//! The HTTP port of the settings. Who serves it stands above the commands that change it, and says here how.
+//! The configured HTTP port. The HTTP server is in a higher layer than the commands that change the
+//! port, so it registers a callback here.
 
 use std::sync::OnceLock;
 
@@ -6,23 +7,23 @@ use slotward_config::Settings;
 
 type Open = Box<dyn Fn(&Settings) -> anyhow::Result<()> + Send + Sync>;
 
-/// Opens the port that settings name, in the place of the one before.
+/// Opens the configured port, replacing the previous one.
 #[derive(Default)]
 pub(crate) struct HttpPort(OnceLock<Open>);
 
 impl HttpPort {
-    /// Says how that is done.
+    /// Registers the callback.
     pub(crate) fn is_opened_by(
         &self,
         open: impl Fn(&Settings) -> anyhow::Result<()> + Send + Sync + 'static,
     ) {
-        assert!(self.0.set(Box::new(open)).is_ok(), "there is one who serves it");
+        assert!(self.0.set(Box::new(open)).is_ok(), "the HTTP opener is set once");
     }
 
     /// Serves the port of these settings and no other.
     ///
     /// # Errors
-    /// When it cannot be listened on. Then none is served.
+    /// If listening fails. No port is served then.
     pub(crate) fn open(&self, settings: &Settings) -> anyhow::Result<()> {
         self.0.get().map_or(Ok(()), |open| open(settings))
     }

@@ -1,4 +1,4 @@
-//! How long keys have still to live, told from some of them.
+//! Estimates remaining TTLs by sampling keys.
 
 use std::time::{Duration, Instant};
 
@@ -6,25 +6,25 @@ use slotward_commands::Random;
 use slotward_keyspace::{Db, DbIndex, EncodingLimits, ExpiryPolicy, Keyspace, Locked};
 use slotward_types::{Slot, UnixMillis};
 
-/// Keys of a database that are looked at: the mean of random lifetimes is off by a few percent then.
+/// Sample size per database. For random TTLs, the mean is accurate to a few percent.
 const KEYS: u64 = 1000;
-/// So many slots are looked at in any case, others only while this takes no longer than that.
+/// Minimum number of slots to sample before [`TIME_LIMIT`] applies.
 const SLOTS_MIN: usize = 64;
 const PATIENCE: Duration = Duration::from_micros(500);
 
-/// What was found in a database.
+/// A sample of one database's TTLs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Lifetimes {
-    /// Keys whose time is still to come.
+    /// Keys that have not expired.
     living: u64,
-    /// What they have left together, in milliseconds.
+    /// The sum of their remaining TTLs, in milliseconds.
     left_ms: i128,
-    /// Keys whose time has come, and that nobody has removed yet.
+    /// Keys that have expired but are not yet removed.
     due: u64,
 }
 
 impl Lifetimes {
-    /// Looks at keys of all parts of the database, as `random` chooses them. Slots that somebody holds are left out.
+    /// Samples random keys across the database. Locked slots are skipped.
     pub(crate) fn sample(
         keyspace: &Keyspace,
         db: DbIndex,
@@ -44,7 +44,7 @@ impl Lifetimes {
             let Some(guard) = keyspace.try_lock(slot) else { continue };
             let mut locked = Locked::from(guard);
             let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
-            // A slot that has most of the keys is most of what is looked at.
+            // Sample each slot in proportion to its key count.
             let share = (KEYS * view.slot_len(slot) as u64).div_ceil(keys);
             view.sample(slot, random.next_u64(), share as usize, true, &mut |key| {
                 found.add(key.expires_at, now);
@@ -63,12 +63,12 @@ impl Lifetimes {
         }
     }
 
-    /// What a key has left on the average, in milliseconds.
+    /// The mean remaining TTL, in milliseconds.
     pub(crate) fn mean_ms(&self) -> i128 {
         self.left_ms / i128::from(self.living.max(1))
     }
 
-    /// How many of a hundred keys that end should be gone already.
+    /// The percentage of keys with a TTL that have already expired.
     pub(crate) fn due_percent(all: &[Lifetimes]) -> f64 {
         let due: u64 = all.iter().map(|found| found.due).sum();
         let living: u64 = all.iter().map(|found| found.living).sum();

@@ -1,4 +1,4 @@
-//! The sockets on which clients are served now.
+//! The active client listeners.
 
 use std::fs;
 use std::net::TcpListener;
@@ -11,11 +11,11 @@ use slotward_config::Settings;
 use slotward_system::set_keepalive;
 use socket2::SockRef;
 
-/// The sockets on which clients are served.
+/// The listening sockets.
 #[derive(Debug, Default)]
 pub(crate) struct Listening {
     tcp: Mutex<Vec<Arc<TcpListener>>>,
-    /// The path of the Unix socket, and by which numbers the system knows it.
+    /// The Unix socket's path, and its device and inode numbers.
     unix: Mutex<Option<(String, (u64, u64))>>,
 }
 
@@ -24,17 +24,17 @@ fn numbers_of(path: &str) -> Option<(u64, u64)> {
 }
 
 impl Listening {
-    /// Notes a TCP socket that is served from now on.
+    /// Registers a TCP listener.
     pub(crate) fn enter_tcp(&self, socket: &Arc<TcpListener>) {
         self.tcp.lock().push(Arc::clone(socket));
     }
 
-    /// Notes the path of the Unix socket that is served from now on.
+    /// Registers the Unix socket's path.
     pub(crate) fn enter_unix(&self, path: &str) {
         *self.unix.lock() = numbers_of(path).map(|numbers| (path.to_owned(), numbers));
     }
 
-    /// Removes the Unix socket when nobody listens there any more, unless another server has made its own meanwhile.
+    /// Unlinks the Unix socket after listening stops, unless another server has replaced it.
     pub(crate) fn remove_unix(&self) {
         if let Some((path, numbers)) = self.unix.lock().take()
             && numbers_of(&path) == Some(numbers)
@@ -44,7 +44,7 @@ impl Listening {
         }
     }
 
-    /// Has the system look after those who connect from now on as these settings want it.
+    /// Applies `tcp-keepalive` to future connections.
     pub(crate) fn set_keepalive(&self, settings: &Settings) -> std::io::Result<()> {
         let sockets = self.tcp.lock();
         sockets
@@ -52,7 +52,7 @@ impl Listening {
             .try_for_each(|socket| set_keepalive(&SockRef::from(&**socket), settings.tcp_keepalive))
     }
 
-    /// Nobody can connect any more; who accepts on one of the sockets finds it closed.
+    /// Shuts the TCP listeners down; pending `accept` calls fail.
     pub(crate) fn close(&self) {
         for socket in self.tcp.lock().drain(..) {
             if let Err(error) = SockRef::from(&*socket).shutdown(std::net::Shutdown::Both) {

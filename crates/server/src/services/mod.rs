@@ -1,4 +1,4 @@
-//! One concern each, with a state of its own: users, messages, statistics, what is cached by clients.
+//! Stateful subsystems of a node, such as ACLs, pub/sub, statistics and client tracking.
 
 pub(crate) mod acl;
 pub(crate) mod cached_sockets;

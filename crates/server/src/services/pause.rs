@@ -1,5 +1,5 @@
-//! Commands that wait until a moment, or until they are let go: `CLIENT PAUSE`, and a hold while the
-//! shard changes its master.
+//! Pauses commands until a deadline or a release: `CLIENT PAUSE`, and the internal hold during a
+//! master change.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -8,20 +8,20 @@ use tokio::sync::Notify;
 
 use crate::platform::clock;
 
-/// What has to wait.
+/// The commands affected by a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Paused {
     /// Nothing.
     Nothing = 0,
-    /// What may change data.
+    /// Commands that may write.
     Writes = 1,
     /// Everything.
     Everything = 2,
 }
 
-/// In `Pause::what`, beside a client's [`Paused`]: where the one begins that holds for commands on data.
+/// Bit position in `Pause::state` of the hold's [`Paused`], above that of `CLIENT PAUSE`.
 const HELD_SHIFT: u32 = 2;
-/// The client's part.
+/// Mask of the `CLIENT PAUSE` bits.
 const ASKED: u8 = (1 << HELD_SHIFT) - 1;
 
 /// The pause of a node.
@@ -34,7 +34,7 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// What has to wait now, by the word of a client.
+    /// The `CLIENT PAUSE` mode in effect.
     #[inline]
     pub(crate) fn now(&self) -> Paused {
         match self.what.load(Ordering::Relaxed) & ASKED {
@@ -43,7 +43,7 @@ impl Pause {
         }
     }
 
-    /// How long what a client has asked for still holds.
+    /// Time left in the `CLIENT PAUSE`.
     pub(crate) fn left(&self) -> Millis {
         match self.now() {
             Paused::Nothing => Millis(0),
@@ -51,7 +51,7 @@ impl Pause {
         }
     }
 
-    /// Which commands on data have to wait now.
+    /// The pause in effect for data commands, including the hold.
     #[inline]
     pub(crate) fn of_data(&self) -> Paused {
         match self.what.load(Ordering::Relaxed) {
@@ -60,7 +60,7 @@ impl Pause {
         }
     }
 
-    /// Whether commands on data that change it (or not) have to wait now.
+    /// Whether a data command must wait, given whether it writes.
     pub(crate) fn stops(&self, writes: bool) -> bool {
         match self.of_data() {
             Paused::Nothing => false,
@@ -83,27 +83,27 @@ impl Pause {
         }
     }
 
-    /// Which commands on data are held, since nobody knows yet which node is to execute them.
+    /// The data commands that are held until the shard's master is known.
     #[cold]
     pub(crate) fn held(&self) -> Paused {
         Self::unless_over(self.what.load(Ordering::Acquire) >> HELD_SHIFT, &self.held_until)
     }
 
-    /// Holds commands on data until they are let go, or this moment comes.
+    /// Holds data commands until they are released or the deadline passes.
     pub(crate) fn hold(&self, what: Paused, until: Millis) {
         self.held_until.store(until.0, Ordering::Release);
         self.what.fetch_or((what as u8) << HELD_SHIFT, Ordering::AcqRel);
     }
 
-    /// Lets commands go that are held: it is known which node is to execute them.
+    /// Releases held commands once the master is known.
     pub(crate) fn let_go(&self) {
         if self.what.fetch_and(ASKED, Ordering::AcqRel) & !ASKED != 0 {
             self.ended.notify_waiters();
         }
     }
 
-    /// Begins a pause, or extends one that is on; the stricter of two kinds holds. To be called
-    /// inside the worker barrier, so that nothing is still being executed afterwards.
+    /// Starts or extends a pause; the stricter mode wins. Call inside the worker barrier, so that
+    /// no command is still executing afterwards.
     pub(crate) fn begin(&self, what: Paused, until: Millis) {
         let running = self.now();
         let until = if running == Paused::Nothing {
@@ -113,7 +113,7 @@ impl Pause {
         };
         self.until.store(until, Ordering::Release);
         self.set(running.max(what));
-        // Those who wait already look at the new end.
+        // Make existing waiters pick up the new deadline.
         self.ended.notify_waiters();
     }
 
@@ -125,18 +125,18 @@ impl Pause {
 
     fn set(&self, what: Paused) {
         let kept = |before: u8| Some((before & !ASKED) | what as u8);
-        // Never refused: the closure always gives a value.
+        // Cannot fail: the closure always returns `Some`.
         let _before = self.what.fetch_update(Ordering::AcqRel, Ordering::Acquire, kept);
     }
 
-    /// Like [`Pause::wait`], and looks first whether there is a pause at all.
+    /// Like [`Pause::wait`], with a fast path when nothing is paused.
     pub(crate) async fn wait_if(&self, writes: bool) {
         if self.of_data() != Paused::Nothing {
             self.wait(writes).await;
         }
     }
 
-    /// Waits until a command that may (or may not) change data can run.
+    /// Waits until a command can run, given whether it writes.
     pub(crate) async fn wait(&self, writes: bool) {
         loop {
             let changed = self.ended.notified();

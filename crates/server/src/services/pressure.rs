@@ -1,15 +1,15 @@
-//! How much waits in memory because of snapshots, and what becomes of those who add to it.
+//! Backpressure on writers while snapshots buffer too much in memory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// From here on writers wait a little, so that what takes the snapshots gets on.
+/// Above this, writers are delayed so that snapshots can catch up.
 const BYTES_MAX: u64 = 64 << 20;
-/// How long one batch of commands waits at most: a disk that hangs must not stop everybody.
+/// Maximum delay per batch: a hung disk must not stall all clients.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
-/// What was encoded ahead of all running snapshots' walks and not taken yet.
+/// Bytes encoded ahead of the walks of running snapshots and not yet consumed.
 #[derive(Debug, Default)]
 pub(crate) struct Pressure(AtomicU64);
 
@@ -22,18 +22,18 @@ impl Pressure {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Whether it is on the way to become too much.
+    /// Whether the backlog exceeds half the limit.
     pub(crate) fn is_rising(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX / 2
     }
 
-    /// Whether it is too much.
+    /// Whether the backlog exceeds the limit.
     #[inline]
     pub(crate) fn is_high(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX
     }
 
-    /// Waits until it is not, within limits. For how long it was.
+    /// Waits up to [`WAIT_MAX`] for the backlog to fall to the limit. Returns the time waited.
     pub(crate) async fn relief(&self) -> Duration {
         let mut waited = Duration::ZERO;
         while self.is_high() && waited < WAIT_MAX {

@@ -1,4 +1,4 @@
-//! For which slots the age of a replica's log says nothing about the age of its keys, because the slot moves.
+//! Tracks the slots for which replication lag does not bound staleness, because of a slot move.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,29 +6,29 @@ use parking_lot::Mutex;
 use slotward_topology::{SlotMap, SlotRanges};
 use slotward_types::{Millis, Slot};
 
-/// What a replica needs to keep `CLIENT MAX-STALENESS` during slot moves.
+/// State that a replica needs to enforce `CLIENT MAX-STALENESS` during slot moves.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaSlots {
     slots: Mutex<Slots>,
-    /// When a sentinel was last heard.
+    /// Time of the last contact with a sentinel.
     heard_at: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Slots {
     owned: SlotRanges,
-    /// Those that the shard has gained lately, and when the last of them came.
+    /// Slots that the shard gained recently, and the time of the latest gain.
     gained: SlotRanges,
     gained_at: Millis,
 }
 
 impl ReplicaSlots {
-    /// A sentinel was heard, so the topology is current.
+    /// Records contact with a sentinel, which means the topology is current.
     pub(crate) fn on_sentinel(&self, now: Millis) {
         self.heard_at.store(now.0, Ordering::Relaxed);
     }
 
-    /// The shard owns these slots now. The replica's data are `age` old.
+    /// Updates the shard's slots. `age` is the replica's current staleness.
     pub(crate) fn on_topology(&self, now: Millis, age: Millis, owned: &SlotRanges) {
         let mut slots = self.slots.lock();
         let mut gained = owned.clone();

@@ -1,7 +1,8 @@
-//! The folder of rollback files: data that this node had to discard and that no other node is known to have.
+//! The directory of rollback files: data that this node had to discard and that no other node is
+//! known to have.
 //!
 //! ```text
-//! rollback/<created, ms since 1970>-<reason>-<port>-<what it holds>.<aof or rdb>
+//! rollback/<created, ms since 1970>-<reason>-<port>-<contents>.<aof or rdb>
 //! ```
 //!
 //! `persistence/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
@@ -16,9 +17,9 @@ use slotward_config::Settings;
 use slotward_topology::Topology;
 use slotward_types::UnixMillis;
 
-/// The most that one `SLOTWARD ROLLBACK READ` returns.
+/// Maximum size of a `SLOTWARD ROLLBACK READ` reply.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// Reports that wait for the sentinels.
+/// Maximum number of reports queued for the sentinels.
 const UNREPORTED_MAX: usize = 64;
 
 /// One rollback file.
@@ -31,17 +32,17 @@ pub(crate) struct RollbackFile {
     pub(crate) reason: String,
 }
 
-/// What the node knows of its rollback files.
+/// The node's rollback file state.
 #[derive(Debug, Default)]
 pub(crate) struct Rollbacks {
     count: AtomicU32,
-    /// For the cluster's history: when, and in words.
+    /// Pending cluster history events: time and message.
     unreported: Mutex<Vec<(UnixMillis, String)>>,
     /// The last topology that the node knew in the epoch of its data. It says which writes were part of a slot move.
     pub(crate) topology: ArcSwapOption<Topology>,
 }
 
-/// Where they are.
+/// The rollback directory.
 pub(crate) fn folder(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join("rollback")
 }
@@ -65,7 +66,7 @@ pub(crate) fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
     Ok(files)
 }
 
-/// The path of a listed file. A client's word is never used as a path.
+/// The path of a listed file. Client input is never used as a path.
 fn path_of(settings: &Settings, name: &str) -> io::Result<PathBuf> {
     let file = list(settings)?.into_iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| io::Error::other("no such rollback file"))?;
@@ -80,7 +81,7 @@ pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<V
     Ok(bytes)
 }
 
-/// How many of the oldest files are beyond the retention.
+/// The number of oldest files that exceed the retention limits.
 fn surplus(files: &[RollbackFile], now: UnixMillis, seconds_max: u64, bytes_max: u64) -> usize {
     let is_old = |file: &&RollbackFile| {
         u64::try_from(now.0 - file.created.0).is_ok_and(|age| age / 1000 >= seconds_max)
@@ -95,7 +96,7 @@ fn surplus(files: &[RollbackFile], now: UnixMillis, seconds_max: u64, bytes_max:
 }
 
 impl Rollbacks {
-    /// How many files there were at the last look.
+    /// The number of files at the last scan.
     pub(crate) fn count(&self) -> u32 {
         self.count.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! What the watchdog has found.
+//! Worker stalls detected by the watchdog.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,8 +1,8 @@
-//! What the workers count, and how it is added up.
+//! Per-worker statistics and their aggregation.
 //!
-//! Every worker has counters of its own, which it alone writes, with plain loads and stores; whoever
-//! wants to know adds them up. `CONFIG RESETSTAT` therefore resets nothing: it remembers the sums of
-//! that moment, which are taken off from then on.
+//! Each worker is the only writer of its counters and uses plain loads and stores; readers sum
+//! them. `CONFIG RESETSTAT` therefore does not clear them: it saves the current sums as a baseline
+//! to subtract.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::services::observe::{Durations, Histogram};
 pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds; only the owner may.
+    /// Adds `count`. Only the owning thread may call this.
     #[inline]
     pub(crate) fn add(&self, count: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(count), Ordering::Relaxed);
@@ -32,18 +32,18 @@ impl Counter {
     }
 }
 
-/// What is counted of one command.
+/// Per-command counters.
 #[derive(Debug, Default)]
 pub(crate) struct CommandCounters {
     /// Executions.
     pub(crate) calls: Counter,
-    /// Ticks they took.
+    /// Total execution time in ticks.
     pub(crate) ticks: Counter,
     /// Refused before execution.
     pub(crate) rejected: Counter,
     /// Executed with an error.
     pub(crate) failed: Counter,
-    /// How long they took.
+    /// The latency histogram.
     pub(crate) durations: Histogram,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct WorkerStats {
     pub(crate) last_command: AtomicU16,
     /// Commands executed.
     pub(crate) commands: Counter,
-    /// Ticks that they took.
+    /// Total execution time in ticks.
     pub(crate) ticks: Counter,
     /// Bytes read from clients.
     pub(crate) bytes_in: Counter,
@@ -67,17 +67,17 @@ pub(crate) struct WorkerStats {
     pub(crate) writes: Counter,
     /// Look-ups by reading commands that found the key.
     pub(crate) hits: Counter,
-    /// Those that did not.
+    /// Look-ups by reading commands that missed.
     pub(crate) misses: Counter,
     /// Error replies.
     pub(crate) errors: Counter,
-    /// Microseconds spent on looking for keys whose time has come.
+    /// Microseconds spent on active expiry.
     pub(crate) expiry_micros: Counter,
-    /// Groups of commands whose memory was fetched together.
+    /// Prefetched command groups.
     pub(crate) prefetched_groups: Counter,
-    /// How many commands these were.
+    /// Commands in prefetched groups.
     pub(crate) prefetched: Counter,
-    /// Keys removed to make room.
+    /// Evicted keys.
     pub(crate) evicted: Counter,
     /// Changes to the data set.
     pub(crate) changes: Counter,
@@ -112,7 +112,7 @@ impl WorkerStats {
         }
     }
 
-    /// The memory of so many commands was fetched together.
+    /// Counts a prefetched group of commands.
     #[inline]
     pub(crate) fn on_prefetch(&self, commands: usize) {
         if commands > 1 {
@@ -121,13 +121,13 @@ impl WorkerStats {
         }
     }
 
-    /// The counters of the command with this number.
+    /// The counters of the command with this ID.
     #[inline]
     pub(crate) fn command(&self, id: usize) -> &CommandCounters {
         &self.by_command[id]
     }
 
-    /// An error reply was written. Its first word is its kind.
+    /// Counts an error reply by its error code.
     #[cold]
     pub(crate) fn on_error(&self, text: &str) {
         self.errors.add(1);
@@ -141,7 +141,7 @@ impl WorkerStats {
     }
 }
 
-/// A script may make up error words; more kinds than this are not told apart.
+/// Maximum number of distinct error codes tracked, since scripts can invent them.
 const ERROR_KINDS_MAX: usize = 128;
 
 /// Sums over all workers.
@@ -159,7 +159,7 @@ pub(crate) struct Totals {
     pub(crate) expiry_micros: u64,
     pub(crate) prefetched_groups: u64,
     pub(crate) prefetched: u64,
-    /// Keys removed to make room.
+    /// Evicted keys.
     pub(crate) evicted: u64,
     pub(crate) changes: u64,
     pub(crate) parked: u64,
@@ -234,21 +234,21 @@ impl Totals {
     }
 }
 
-/// What the node counts as a whole: it happens so rarely that threads may share a counter.
+/// Node-wide counters, updated rarely enough for threads to share them.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// Keys removed because their time had come.
+    /// Expired keys.
     pub(crate) expired_keys: AtomicU64,
-    /// Fields of hashes removed for the same reason.
+    /// Expired hash fields.
     pub(crate) expired_fields: AtomicU64,
-    /// How often the search for such keys was broken off for the time it took.
+    /// Active expiry cycles that hit their time limit.
     pub(crate) expiry_cut_short: AtomicU64,
-    /// Bytes of data sets and of the log: read from the master, written to replicas.
+    /// Full sync and log bytes: read from the master, and written to replicas.
     pub(crate) replication_in: AtomicU64,
     pub(crate) replication_out: AtomicU64,
-    /// Commands of the master that failed here.
+    /// Commands from the master that failed here.
     pub(crate) failed_of_master: AtomicU64,
-    /// Milliseconds with more memory in use than allowed, up to the last time that this ended.
+    /// Milliseconds spent above the memory limit, excluding the current period.
     pub(crate) memory_exceeded_ms: AtomicU64,
 }
 
@@ -265,7 +265,7 @@ impl Rare {
         ]
     }
 
-    /// These were removed because their time had come.
+    /// Counts these expirations.
     #[cold]
     pub(crate) fn on_removed(&self, removals: &[Removal]) {
         let fields: usize = removals.iter().map(Removal::fields).sum();
@@ -273,7 +273,7 @@ impl Rare {
         self.on_expired(keys, fields);
     }
 
-    /// So many keys and fields were removed because their time had come.
+    /// Counts expired keys and fields.
     pub(crate) fn on_expired(&self, keys: usize, fields: usize) {
         self.expired_keys.fetch_add(keys as u64, Ordering::Relaxed);
         self.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
@@ -288,22 +288,22 @@ pub(crate) struct Stats {
     durations_base: Mutex<BTreeMap<CommandId, Durations>>,
     /// Connections accepted.
     pub(crate) connections: AtomicU64,
-    /// Connections turned away because there were too many.
+    /// Connections rejected by the connection limit.
     pub(crate) connections_refused: AtomicU64,
-    /// Connections ended because all held too much together.
+    /// Clients evicted by `maxmemory-clients`.
     pub(crate) clients_evicted: AtomicU64,
-    /// Connections ended because they did not read their replies, or sent too much at once.
+    /// Clients disconnected for exceeding the output or query buffer limit.
     pub(crate) outputs_exceeded: AtomicU64,
     pub(crate) inputs_exceeded: AtomicU64,
-    /// Most connections at one time.
+    /// Peak number of connections.
     pub(crate) clients_peak: AtomicU64,
     pub(crate) rare: Rare,
-    /// Since when more memory has been in use than allowed, by the steady clock; 0 if it is not.
+    /// Monotonic time at which memory usage exceeded the limit; 0 if it is within the limit.
     memory_exceeded_since: AtomicU64,
-    /// The system's number of the thread that runs the timers.
+    /// The OS thread ID of the timer thread.
     main_thread: AtomicI32,
     rates: Mutex<Rates>,
-    /// Runs of the timers, microseconds that they took, and the longest.
+    /// Timer runs: count, total microseconds and maximum microseconds.
     timers: [AtomicU64; 3],
 }
 
@@ -314,11 +314,11 @@ struct Rates {
     per_second: [f64; 7],
 }
 
-/// The rounds of the workers, as far as tools ask for them: a batch of commands is one, and so is a run of
-/// the timers.
+/// Event loop statistics for monitoring tools. Each command batch and each timer run counts as a
+/// cycle.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rounds {
-    /// How many there were.
+    /// The number of cycles.
     pub(crate) count: u64,
     /// Microseconds that commands took.
     pub(crate) command_micros: u64,
@@ -354,7 +354,7 @@ impl Stats {
         self.workers[index].clone()
     }
 
-    /// How many changes to the data set there were in the node's life.
+    /// Total dataset changes since startup.
     pub(crate) fn changes(&self) -> u64 {
         self.workers.iter().map(|stats| stats.changes.get()).sum()
     }
@@ -366,7 +366,7 @@ impl Stats {
         totals
     }
 
-    /// How long the executions of each command took, since the start or the last reset.
+    /// Per-command latency histograms since startup or the last reset.
     pub(crate) fn durations(&self) -> Vec<(CommandId, Durations)> {
         let base = self.durations_base.lock();
         let mut durations = self.all_durations();
@@ -398,7 +398,7 @@ impl Stats {
             .collect()
     }
 
-    /// Starts counting anew.
+    /// Resets the statistics.
     pub(crate) fn reset(&self) {
         *self.durations_base.lock() = self.all_durations().into_iter().collect();
         let mut base = self.base.lock();
@@ -416,14 +416,14 @@ impl Stats {
         self.rates.lock().per_second = Default::default();
     }
 
-    /// The timers have run and took so long.
+    /// Records the duration of a timer run.
     pub(crate) fn on_timers(&self, micros: u64) {
         self.timers[0].fetch_add(1, Ordering::Relaxed);
         self.timers[1].fetch_add(micros, Ordering::Relaxed);
         self.timers[2].fetch_max(micros, Ordering::Relaxed);
     }
 
-    /// The rounds since the start.
+    /// Event loop statistics since startup.
     pub(crate) fn rounds(&self) -> Rounds {
         let [runs, timer_micros, longest_micros] =
             std::array::from_fn(|at| self.timers[at].load(Ordering::Relaxed));
@@ -437,7 +437,7 @@ impl Stats {
         }
     }
 
-    /// Whether more memory is in use than allowed, as far as evictions have come.
+    /// Records whether memory usage still exceeds the limit after eviction.
     pub(crate) fn on_memory(&self, exceeds: bool) {
         let now = clock::boot_now().0.max(1);
         let since = self.memory_exceeded_since.load(Ordering::Relaxed);
@@ -449,7 +449,7 @@ impl Stats {
         }
     }
 
-    /// For how many milliseconds more memory has been in use than allowed.
+    /// Milliseconds in the current period above the memory limit.
     pub(crate) fn memory_exceeded_now_ms(&self) -> u64 {
         match self.memory_exceeded_since.load(Ordering::Relaxed) {
             0 => 0,
@@ -457,24 +457,24 @@ impl Stats {
         }
     }
 
-    /// The timers run on the thread that calls this.
+    /// Registers the calling thread as the timer thread.
     pub(crate) fn on_main_thread(&self) {
         let id = rustix::thread::gettid().as_raw_nonzero().get();
         self.main_thread.store(id, Ordering::Relaxed);
     }
 
-    /// Processor time of the thread that runs the timers.
+    /// CPU time of the timer thread.
     pub(crate) fn main_thread_seconds(&self) -> CpuSeconds {
         clock::thread_seconds(self.main_thread.load(Ordering::Relaxed))
     }
 
-    /// Per second, as of the last [`Stats::sample`]: commands, bytes in and out, those of them from the master
-    /// and to replicas, rounds and their microseconds.
+    /// Rates as of the last [`Stats::sample`]: commands, total bytes in and out, replication bytes
+    /// in and out, event loop cycles and their microseconds.
     pub(crate) fn per_second(&self) -> [f64; 7] {
         self.rates.lock().per_second
     }
 
-    /// To be called now and then: updates the rates.
+    /// Updates the rates. Call periodically.
     pub(crate) fn sample(&self, now_ms: i64) {
         let sum = |pick: fn(&WorkerStats) -> &Counter| {
             self.workers.iter().map(|stats| pick(stats).get()).sum::<u64>()
@@ -500,7 +500,7 @@ impl Stats {
             for ((per_second, count), last) in each {
                 // The counts start over with CONFIG RESETSTAT.
                 let fresh = count.saturating_sub(last) as f64 * 1000.0 / elapsed_ms as f64;
-                // A moving average over a second or two, so that one quiet sample is not silence.
+                // Smooth with a moving average over a second or two.
                 *per_second = *per_second * 0.9 + fresh * 0.1;
             }
         }

@@ -1,4 +1,5 @@
-//! The rules of TLS in force, and connections of our own that are secured. Who comes in is `connections::tls`'s.
+//! The active TLS configuration, and outgoing TLS connections. Incoming ones are in
+//! `connections::tls`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,15 +16,15 @@ use tokio::task::AbortHandle;
 use crate::platform::clock;
 use crate::platform::stream::{Stream, connect_from};
 
-/// Between two lines of the log about failed handshakes.
+/// Minimum interval between warnings about failed handshakes.
 const SAY_EVERY_MS: u64 = 10_000;
 
 /// The node's certificates and keys.
 #[derive(Debug)]
 pub(crate) struct Security {
-    /// The rules in force.
+    /// The active TLS configuration.
     pub(crate) rules: Arc<Tls>,
-    /// The thread that shakes hands, once there is one, and the accept loops there.
+    /// The handshake thread, once started, and its accept loops.
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: Failures,
     reloader: Mutex<Reloader>,
@@ -32,14 +33,14 @@ pub(crate) struct Security {
     pub(crate) keys_version: AtomicU64,
 }
 
-/// Where connections shake hands.
+/// The runtime that performs TLS handshakes.
 #[derive(Debug)]
 pub(crate) struct AcceptRuntime {
     pub(crate) thread: Handle,
     pub(crate) loops: Vec<AbortHandle>,
 }
 
-/// Failed handshakes: anybody can make them, so not each has its line.
+/// Rate-limits the logging of failed handshakes, which any peer can cause.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
     unsaid: AtomicU64,
@@ -47,15 +48,15 @@ pub(crate) struct Failures {
 }
 
 impl Security {
-    /// When the first of our certificates ends, in seconds since 1970; none if nothing uses TLS.
+    /// The earliest certificate expiry time, in Unix seconds; `None` if TLS is off.
     pub(crate) fn expires(&self) -> Option<u64> {
         Some(self.rules.rules()?.expires)
     }
 
-    /// What the settings say.
+    /// Loads the TLS configuration from the settings.
     ///
     /// # Errors
-    /// When TLS is wanted and a file is missing or wrong.
+    /// If TLS is enabled and a file is missing or invalid.
     pub(crate) fn new(settings: &Settings) -> anyhow::Result<Security> {
         let reloader = Mutex::new(Reloader::new(settings));
         Ok(Security {
@@ -68,7 +69,7 @@ impl Security {
         })
     }
 
-    /// The rules for connections to sentinels, if those are secured.
+    /// The TLS configuration for connections to sentinels, if they use TLS.
     pub(crate) fn of_cluster(&self, settings: &Settings) -> Option<Arc<Tls>> {
         settings.tls_cluster.then(|| self.rules.clone())
     }
@@ -78,7 +79,7 @@ impl Security {
         Connector { tls: self.of_cluster(settings), keyring: Arc::clone(&self.keyring) }
     }
 
-    /// Reads files anew that have changed, if it is time to look at them.
+    /// Reloads changed files, if a check is due.
     pub(crate) fn tick(&self, settings: &Settings) {
         self.reloader.lock().tick(&self.rules, settings);
     }
@@ -87,7 +88,7 @@ impl Security {
     /// that is not empty.
     ///
     /// # Errors
-    /// When nobody answers, or not as the rules want it.
+    /// If the connection or the TLS handshake fails.
     pub(crate) async fn connect(
         &self,
         source: &str,
@@ -107,12 +108,12 @@ impl Security {
 }
 
 impl Failures {
-    /// A handshake came to nothing.
+    /// Records a failed handshake.
     pub(crate) fn note(&self, peer: SocketAddr, error: &io::Error) {
         let count = self.unsaid.fetch_add(1, Ordering::Relaxed) + 1;
         let now = clock::boot_now().0;
         let said_at = self.said_at.load(Ordering::Relaxed);
-        tracing::debug!(%peer, %error, "no TLS connection came about");
+        tracing::debug!(%peer, %error, "TLS handshake failed");
         if said_at == 0 || now.saturating_sub(said_at) > SAY_EVERY_MS {
             self.said_at.store(now.max(1), Ordering::Relaxed);
             self.unsaid.store(0, Ordering::Relaxed);

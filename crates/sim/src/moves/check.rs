@@ -1,4 +1,4 @@
-//! What is promised, and looked after at every step.
+//! Slot move invariants, checked at every step.
 
 use slotward_failover::Admission;
 use slotward_topology::ShardId;
@@ -13,8 +13,8 @@ impl World {
         }
     }
 
-    /// What holds for a node after every step: it executes only for slots of its shard, and has all
-    /// that was acknowledged for them.
+    /// Checks that a node executes commands only for its shard's slots, and has all their
+    /// acknowledged writes.
     pub(super) fn check(&mut self, index: usize) {
         if !self.nodes[index].up || !self.has_lease(index) {
             return;
@@ -42,7 +42,8 @@ impl World {
         }
     }
 
-    /// What the new master does not hold is lost: allowed only to replication that does not wait.
+    /// Accounts for the writes that the new master lacks. Only asynchronous replication may lose
+    /// them.
     pub(super) fn leave_tail(&mut self, shard: ShardId, to: usize) {
         let slots = self.truth.shards[&shard].slots.clone();
         for (&id, arrival) in &self.truth.moves.arrived.clone() {
@@ -71,7 +72,7 @@ impl World {
         self.nodes[index].live.get(&slot).is_some_and(|writes| writes.contains(&write))
     }
 
-    /// Whether everything has come together; if not, what has not.
+    /// Returns the reason the world has not converged, if any.
     pub(super) fn unsettled(&self) -> Option<String> {
         if let Some(id) = self.truth.moves.running.keys().next() {
             return Some(format!("move {id} never ends"));
@@ -82,7 +83,7 @@ impl World {
         for (index, node) in self.nodes.iter().enumerate() {
             let master = &self.nodes[self.master_of(node.shard)];
             if node.log.len() != master.log.len() || !node.is_prefix_of(&master.log) {
-                return Some(format!("n{index} never has what its master has"));
+                return Some(format!("n{index} never catches up with its master"));
             }
             if !node.machine.stages().is_empty() {
                 return Some(format!("n{index} keeps a staged copy"));
@@ -96,6 +97,6 @@ impl World {
             let master = &self.nodes[self.master_of(self.owner_of(slot))];
             !matches!(master.machine.admit(real(slot)), Admission::Execute(_))
         });
-        served.map(|slot| format!("slot {slot} is served by nobody"))
+        served.map(|slot| format!("slot {slot} is not served"))
     }
 }

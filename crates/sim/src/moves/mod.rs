@@ -1,15 +1,15 @@
-//! Slot moves under a seed: the machines of both sides, several moves at once, and everything that
-//! can happen to them.
+//! Deterministic simulation of concurrent slot moves, running the source and target state machines
+//! under faults.
 //!
-//! Who is master is taken for granted here: somebody of the in-sync set is promoted at any
-//! moment, and the lease is its at once (that this is so in the end is the business of the rest of
-//! this crate). What is on its way arrives at any time, in any order, twice or never; a node stands
-//! still at any step, also between the look-up of a slot's owner and the slot's lock.
+//! Failover is abstracted: any in-sync member may be promoted at any time and gets the lease
+//! immediately (the rest of this crate tests that protocol). Messages may be delayed, reordered,
+//! duplicated or lost. A node may stall at any step, including between looking up a slot's owner
+//! and locking the slot.
 //!
-//! Checked at every step: only the owner executes for a slot; it has every acknowledged write of it
-//! (without in-sync mode: unless a failover left it behind with its tail); what is acknowledged was
-//! executed by the owner; no staged copy shows before its commit. In the end: every move has ended,
-//! nothing is left staged, replicas equal their masters, every slot is served.
+//! Checked at every step: only the owner executes commands for a slot; it has every acknowledged
+//! write (except those lost in a failover without in-sync mode); acknowledged writes were executed
+//! by the owner; no staged copy is visible before its commit. Checked at the end: every move has
+//! finished, nothing is staged, replicas match their masters, and every slot is served.
 
 mod check;
 mod node;
@@ -27,13 +27,13 @@ use slotward_topology::{MoveId, ShardId};
 use crate::Random;
 use world::{SLOTS, World, index_of};
 
-/// How many things happen before the faults stop.
+/// Number of random steps before the faults stop.
 const STEPS: u64 = 600;
 
-/// How many rounds without faults may pass until everything has come together.
+/// Maximum number of fault-free rounds until convergence.
 const ROUNDS_MAX: u32 = 600;
 
-/// The bugs that this part of the simulator is to notice.
+/// The planted bugs that this simulation must detect.
 pub const PLANTS: &[Plant] = &[
     Plant::MoveSourceResumes,
     Plant::MoveCommitWithoutEpochs,
@@ -49,7 +49,7 @@ pub const PLANTS: &[Plant] = &[
 /// Runs one seed.
 ///
 /// # Errors
-/// The first promise that was broken.
+/// The first invariant violation.
 pub fn run(seed: u64) -> Result<Report, String> {
     catching_panics(|| {
         let mut random = Random::new(seed);
@@ -59,7 +59,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
     })
 }
 
-/// What happens in the run of one seed, line by line, and how it ends.
+/// Runs one seed, and returns its trace and result.
 pub fn trace(seed: u64) -> (Vec<String>, Result<Report, String>) {
     let mut random = Random::new(seed);
     let mut world = world_of(&mut random);
@@ -71,7 +71,7 @@ pub fn trace(seed: u64) -> (Vec<String>, Result<Report, String>) {
     (world.trace.unwrap_or_default(), outcome)
 }
 
-/// An assertion that fails is a promise broken like any other.
+/// Reports a failed assertion as a violation.
 fn catching_panics(run: impl FnOnce() -> Result<Report, String>) -> Result<Report, String> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -86,7 +86,7 @@ fn world_of(random: &mut Random) -> World {
     World::new(shards, per_shard, random.chance(500))
 }
 
-/// Faults off: now it has to come together.
+/// Stops the faults and checks for convergence.
 fn finish(world: &mut World) -> Result<Report, String> {
     if world.violation.is_none() {
         world.heal();
@@ -114,7 +114,7 @@ fn finish(world: &mut World) -> Result<Report, String> {
 }
 
 fn walk(world: &mut World, random: &mut Random) {
-    // Some runs are so wild that hardly a move gets through, others calm.
+    // Vary the fault rate: in some runs, hardly any move completes.
     let calm = random.one_of(&[0, 500, 900, 970]);
     for _ in 0..20 {
         world.round(&|_| false);
@@ -127,7 +127,7 @@ fn walk(world: &mut World, random: &mut Random) {
     }
 }
 
-/// One thing happens.
+/// Executes one random step.
 fn happen(world: &mut World, random: &mut Random, calm: u64) {
     let any_node =
         |world: &World, random: &mut Random| random.below(world.nodes.len() as u64) as usize;
@@ -193,7 +193,7 @@ fn any_shard(world: &World, random: &mut Random) -> ShardId {
     random.one_of(&shards)
 }
 
-/// Who could be promoted: at least one always can.
+/// Returns the promotable nodes. There is always at least one.
 fn in_sync(world: &World, shard: ShardId) -> Vec<usize> {
     let members = world.truth.shards[&shard].in_sync.members.iter();
     members
@@ -212,7 +212,7 @@ fn begin(world: &mut World, random: &mut Random) {
     }
 }
 
-/// Something on its way arrives, mostly in order; or twice, or never.
+/// Delivers a pending event, usually in order. Messages may be duplicated or dropped.
 fn arrive(world: &mut World, random: &mut Random) {
     if world.flights.is_empty() {
         return;
@@ -221,7 +221,7 @@ fn arrive(world: &mut World, random: &mut Random) {
     let at = if random.chance(100) { random.below(count) } else { random.below(count.min(4)) };
     let at = at as usize;
     if world.flights[at].to().is_some_and(|to| world.nodes[to].frozen) {
-        // It waits for the node, and others do not wait for it.
+        // Requeue it, so that it does not block other events.
         let flight = world.flights.remove(at);
         world.flights.push(flight);
         return;
@@ -242,7 +242,8 @@ fn arrive(world: &mut World, random: &mut Random) {
     }
 }
 
-/// A process ends, if its shard can bear that, or begins again: with all of its log, some, or none.
+/// Crashes a node if its shard can tolerate that, or restarts one with all, part or none of its
+/// log.
 fn die_or_start(world: &mut World, random: &mut Random) {
     let node = random.below(world.nodes.len() as u64) as usize;
     if !world.nodes[node].up {

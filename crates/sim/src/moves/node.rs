@@ -1,4 +1,4 @@
-//! A data node as slot moves see it: a log, the data that follows from it, and the machine.
+//! The model of a data node for slot moves: a log, the resulting data, and the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,25 +7,25 @@ use slotward_failover::{MoveConfig, MoveData, MoveMachine, MoveRecord, Piece, St
 use slotward_topology::{Member, MoveId, ShardId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
-/// Which writes each slot has seen.
+/// The writes in each slot.
 pub(super) type Data = BTreeMap<u16, BTreeSet<u64>>;
 
 /// One record of a log.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
-    /// Never used twice: logs that have the same record at a place are the same up to there.
+    /// Unique, so logs with the same record at an index are identical up to it.
     pub(super) serial: u64,
     pub(super) what: What,
 }
 
-/// What a record does.
+/// A record's operation.
 #[derive(Debug, Clone)]
 pub(super) enum What {
     Write {
         slot: u16,
         write: u64,
     },
-    /// With the data of a piece, and otherwise none.
+    /// The data is empty unless the record is a piece.
     Move(MoveRecord, Arc<Data>),
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Outgoing {
     pub(super) attempt: u32,
     pub(super) to: usize,
     pub(super) slots: SlotRanges,
-    /// The snapshot, in parts, and where it was taken.
+    /// The snapshot's parts, and its log position.
     parts: Vec<Arc<Data>>,
     at: usize,
     next_part: usize,
@@ -45,12 +45,12 @@ pub(super) struct Outgoing {
     done: bool,
 }
 
-/// A write that was executed and not answered yet.
+/// A write that was executed but not yet acknowledged.
 #[derive(Debug, Clone)]
 pub(super) struct Reply {
     pub(super) slot: u16,
     pub(super) write: u64,
-    /// Its place in the log.
+    /// Its log index.
     pub(super) at: usize,
     pub(super) epoch: Epoch,
 }
@@ -62,32 +62,32 @@ pub(super) struct Node {
     pub(super) shard: ShardId,
     pub(super) up: bool,
     pub(super) frozen: bool,
-    /// Raised by every start; what was meant for an earlier run is dropped.
+    /// Incremented on every start. Events for an earlier run are dropped.
     pub(super) run: u64,
     pub(super) machine: MoveMachine,
     pub(super) log: Vec<Record>,
     pub(super) live: Data,
-    /// The slots of each copy that its log has begun. Their keys are in `live`, as in the server.
+    /// The slots of each staged copy. Their keys are in `live`, as in the server.
     pub(super) staged: BTreeMap<StageKey, SlotRanges>,
-    /// How much of the log is on disk, and whether the disk takes more.
+    /// The durable log length, and whether the disk is full.
     pub(super) saved: usize,
     pub(super) disk_full: bool,
     pub(super) flushing: bool,
-    /// The newest epoch whose order it has carried out, and the epoch it is master in.
+    /// The newest epoch whose role it has applied, and the epoch in which it is master.
     pub(super) seen: Epoch,
     pub(super) acting: Option<Epoch>,
     pub(super) following: Option<(Epoch, usize)>,
-    /// As a master: whom it needs, and what they said.
+    /// As master: the in-sync replicas and their acknowledged positions.
     pub(super) set: BTreeSet<usize>,
     pub(super) acked: BTreeMap<usize, usize>,
     pub(super) high_water: usize,
-    /// How much of the log was there when its epoch began: any of it may have been acknowledged.
+    /// The log length at the start of its epoch. Any of that may have been acknowledged.
     pub(super) inherited: usize,
     pub(super) streams: BTreeMap<MoveId, Outgoing>,
 }
 
 impl Node {
-    /// A node that starts with this log; its data follows from that.
+    /// Starts a node by replaying this log.
     pub(super) fn start(config: MoveConfig, shard: ShardId, run: u64, log: Vec<Record>) -> Self {
         let mut node = Node {
             member: config.me,
@@ -125,7 +125,7 @@ impl Node {
         ReplOffset(self.log.len() as u64)
     }
 
-    /// How much of the log all that may be promoted are known to hold.
+    /// The log length acknowledged by all in-sync replicas.
     pub(super) fn held(&self) -> usize {
         let acked = |node| self.acked.get(node).copied().unwrap_or(0);
         self.set.iter().map(acked).min().unwrap_or(self.log.len())
@@ -141,7 +141,7 @@ impl Node {
         MoveData { end: self.end(), held: ReplOffset(held as u64), saved, synced: saved }
     }
 
-    /// Appends a record and does what it says.
+    /// Appends and applies a record.
     pub(super) fn append(&mut self, record: Record) {
         match &record.what {
             What::Write { slot, write } => {
@@ -170,7 +170,7 @@ impl Node {
         self.log.push(record);
     }
 
-    /// Whether this log is a beginning of the other.
+    /// Whether this log is a prefix of `other`.
     pub(super) fn is_prefix_of(&self, other: &[Record]) -> bool {
         match self.log.last() {
             None => true,
@@ -185,7 +185,7 @@ impl Node {
         self.has_snapshot_within(id, self.log.len())
     }
 
-    /// The same among the first `records` of its log.
+    /// Whether the first `records` of its log contain the move's whole snapshot.
     pub(super) fn has_snapshot_within(&self, id: MoveId, records: usize) -> bool {
         self.log.iter().take(records).any(|record| match &record.what {
             What::Move(MoveRecord::Piece { key, piece: Piece::Part(_, Some(_)) }, _) => {
@@ -195,7 +195,7 @@ impl Node {
         })
     }
 
-    /// Begins to send a copy: the snapshot is taken now.
+    /// Takes a snapshot and starts sending it.
     pub(super) fn open(&mut self, key: StageKey, attempt: u32, to: usize, slots: SlotRanges) {
         let inside: Data = self
             .live
@@ -213,7 +213,7 @@ impl Node {
         self.streams.insert(key.id, outgoing);
     }
 
-    /// The next piece to send for a move; of the log at most so many records.
+    /// Returns a move's next piece, with at most `most` log records.
     pub(super) fn next_piece(&mut self, id: MoveId, most: usize) -> Option<(Piece, Arc<Data>)> {
         let end = self.log.len();
         let out = self.streams.get_mut(&id)?;

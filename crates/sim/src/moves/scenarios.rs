@@ -1,8 +1,8 @@
-//! The traces that the rule about slot moves exists for, each told step by step: with the rule the
-//! story ends well, with the bug planted it is noticed.
+//! Scripted scenarios for the slot move rule. Each passes with the rule and fails with its planted
+//! bug.
 //!
-//! Shard 1 is n0 (master) and n1 with slots 0 to 2, shard 2 is n2 and n3 with slots 3 to 5. In each
-//! story slot 0 moves from shard 1 to shard 2.
+//! Shard 1 is n0 (master) and n1 with slots 0 to 2; shard 2 is n2 and n3 with slots 3 to 5. In each
+//! scenario, slot 0 moves from shard 1 to shard 2.
 
 use slotward_failover::{Admission, Entry, Piece, Plant, StageKey, plant};
 use slotward_topology::MoveId;
@@ -25,12 +25,13 @@ fn tell(story: Story, in_sync: bool, bug: Option<Plant>) -> Result<Report, Strin
     outcome
 }
 
-/// The story ends well, and with the bug it does not: `noticed` is part of what is said then.
+/// Asserts that the scenario passes, and that with `bug` it fails with an error containing
+/// `expected`.
 fn breaks(story: Story, in_sync: bool, bug: Plant, noticed: &str) {
     let well = tell(story, in_sync, None);
     assert!(well.is_ok(), "without a bug: {well:?}");
-    let ill = tell(story, in_sync, Some(bug)).expect_err("nobody noticed the bug");
-    assert!(ill.contains(noticed), "another thing was noticed: {ill}");
+    let ill = tell(story, in_sync, Some(bug)).expect_err("the bug was not detected");
+    assert!(ill.contains(noticed), "unexpected violation: {ill}");
 }
 
 fn ends_well(story: Story) {
@@ -41,14 +42,14 @@ fn ends_well(story: Story) {
 }
 
 impl World {
-    /// Rounds without faults, in which some of what is on its way is held back.
+    /// Runs fault-free rounds, delaying the events that match `held_back`.
     fn quiet(&mut self, rounds: u32, held_back: &dyn Fn(&Flight) -> bool) {
         for _ in 0..rounds {
             self.round(held_back);
         }
     }
 
-    /// A round that ends when nothing is left of the steps that may happen.
+    /// Runs a round until the step budget `left` is used up.
     fn part_of_round(&mut self, left: &mut u32) {
         let mut step = || left.checked_sub(1).map(|less| *left = less).is_some();
         let mut flights = std::mem::take(&mut self.flights).into_iter();
@@ -65,7 +66,7 @@ impl World {
         self.now += 5;
     }
 
-    /// A client's write that is answered, wherever the slot is.
+    /// Writes to the slot's owner and waits for the reply.
     fn write_through(&mut self, slot: u16) {
         let owner = self.master_of(self.owner_of(slot));
         self.write(owner, slot);
@@ -73,21 +74,21 @@ impl World {
     }
 
     fn begin_one(&mut self) -> MoveId {
-        self.begin(&[0], shard(1), shard(2)).expect("nothing stands in the way")
+        self.begin(&[0], shard(1), shard(2)).expect("the move can start")
     }
 
     fn executes(&self, node: usize) -> bool {
         matches!(self.nodes[node].machine.admit(real(0)), Admission::Execute(_))
     }
 
-    /// Takes what matches off its way, to let it arrive later.
+    /// Removes the matching pending events, for later delivery.
     fn catch(&mut self, what: &dyn Fn(&Flight) -> bool) -> Vec<Flight> {
         let (caught, rest) = std::mem::take(&mut self.flights).into_iter().partition(what);
         self.flights = rest;
         caught
     }
 
-    /// Until the target has proposed the commit, which is held back.
+    /// Runs until the target proposes the commit, which is held back.
     fn up_to_commit(&mut self) {
         self.begin_one();
         self.quiet(20, &is_commit);
@@ -146,7 +147,7 @@ fn the_source_stays_paused_until_the_log_speaks() {
         world.up_to_commit();
         world.now += 1_000;
         world.quiet(4, &is_proposal);
-        // Its timer is long over; it proposed a cancel, and that is all.
+        // Its timeout has long expired, but it may only propose a cancellation.
         world.write_through(0);
         let late = world.catch(&is_commit);
         world.catch(&is_proposal);
@@ -160,7 +161,7 @@ fn the_source_stays_paused_until_the_log_speaks() {
 fn a_copy_may_take_longer_than_a_stall() {
     ends_well(|world| {
         (0..3).for_each(|slot| world.write_through(slot));
-        let id = world.begin(&[0, 1, 2], shard(1), shard(2)).expect("nothing stands in the way");
+        let id = world.begin(&[0, 1, 2], shard(1), shard(2)).expect("the move can start");
         while world.nodes[0].streams.is_empty() {
             world.quiet(1, &|_| false);
         }
@@ -169,7 +170,7 @@ fn a_copy_may_take_longer_than_a_stall() {
             world.now += 290;
             world.quiet(1, &|_| false);
         }
-        assert!(world.now - begun > 300, "that was no long copy");
+        assert!(world.now - begun > 300, "the copy was too quick");
         assert_eq!(world.nodes[0].streams.values().next().map(|out| out.attempt), Some(1));
     });
 }
@@ -217,7 +218,7 @@ fn a_commit_settles_no_other_move() {
         late.into_iter().for_each(|commit| world.deliver(commit));
         world.quiet(4, &|_| false);
     };
-    breaks(story, true, Plant::MoveCommitWithoutId, "committed without us");
+    breaks(story, true, Plant::MoveCommitWithoutId, "committed before its copy was sealed");
 }
 
 #[test]
@@ -247,10 +248,11 @@ fn hearing_late_that_a_move_began_wipes_nothing() {
         world.begin_one();
         let late = world.catch(&is_topology_for(3));
         world.quiet(8, &|flight| is_commit(flight) || is_topology_for(3)(flight));
-        // The log has brought the replica the whole copy; only now it hears of the move.
+        // The replica has replicated the whole copy before it learns of the move.
         late.into_iter().for_each(|topology| world.deliver(topology));
         world.quiet(3, &is_commit);
-        // The master dies right after the commit: what it did with it never reaches the replica.
+        // The master crashes right after the commit, so its follow-up records never reach the
+        // replica.
         let commit = world.catch(&is_commit);
         world.crash(2);
         commit.into_iter().take(1).for_each(|commit| world.deliver(commit));
@@ -299,12 +301,12 @@ fn a_deposed_sources_entries_belong_to_nobody() {
         };
         world.begin_one();
         world.quiet(4, &|flight| matches!(flight, Flight::Tell { .. }) || is_commit(flight));
-        // n0 executes a write that n1 never gets, and sends it on its way to the target.
+        // n0 executes a write that n1 never gets, and sends it to the target.
         world.nodes[1].frozen = true;
         world.write(0, 0);
         world.quiet(2, &|flight| matches!(flight, Flight::Tell { .. }) || from_old(flight));
         let late = world.catch(&from_old);
-        assert_eq!(late.len(), 1, "the entry is on its way");
+        assert_eq!(late.len(), 1, "the entry is in flight");
         world.nodes[0].frozen = true;
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
@@ -325,7 +327,7 @@ fn a_deposed_sources_entries_belong_to_nobody() {
     breaks(story, false, Plant::MoveStreamUnchecked, "without it");
 }
 
-/// The same entries at another place of the log: at which one two histories part is chance.
+/// Moves the entries to another offset, since two histories may diverge anywhere.
 fn at_offset(flight: Flight, upto: ReplOffset) -> Flight {
     match flight {
         Flight::Piece { from, to, key, attempt, piece: Piece::Entries(..), data } => {
@@ -340,7 +342,7 @@ fn at_offset(flight: Flight, upto: ReplOffset) -> Flight {
 fn the_owner_is_asked_under_the_slots_lock() {
     let story: Story = |world| {
         world.write(0, 0);
-        // The worker has looked the owner up, and stands still before it takes the lock.
+        // The worker has looked up the owner, and stalls before taking the lock.
         let frozen = world.catch(&is_execution);
         world.begin_one();
         world.quiet(20, &|_| false);
@@ -355,7 +357,7 @@ fn the_owner_is_asked_under_the_slots_lock() {
 #[test]
 fn a_master_elected_again_says_nothing_of_an_earlier_epoch() {
     let story: Story = |world| {
-        // n0 executes a write that n1 never gets, and stands still before it answers.
+        // n0 executes a write that n1 never gets, and stalls before replying.
         world.nodes[1].frozen = true;
         world.write(0, 0);
         world.catch(&is_execution).into_iter().for_each(|write| {
@@ -427,8 +429,9 @@ fn several_moves_run_at_once_and_end_apart() {
     });
 }
 
-/// Moves slot 0 under writes, step by step: a step is a message that arrives, or a node that does one thing.
-/// After so many of them the masters of these shards give way, `dying` or not. Whether the move was over by then.
+/// Moves slot 0 under writes. After `steps` steps (a delivery or a node's turn), fails over the
+/// shards in `sides`, crashing their masters if `dying`. Returns whether the move had already
+/// finished.
 fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Result<bool, String> {
     let mut was_over = false;
     catching_panics(|| {
@@ -457,7 +460,7 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
     Ok(was_over)
 }
 
-/// What breaks first, with one way to fail over tried at every step until the move is over.
+/// Tries one kind of failover at every step of the move, and returns the first violation.
 fn breaks_at_a_step(sides: &[u64], dying: bool, in_sync: bool) -> Result<(), String> {
     let told = |steps| format!("{sides:?} after {steps} steps, dying: {dying}, in sync: {in_sync}");
     let mut steps = 0;
@@ -480,10 +483,10 @@ fn either_side_may_fail_over_at_every_step() {
     plant(Some(Plant::MoveCommitWithoutEpochs));
     let found = breaks_at_a_step(&[1], true, true);
     plant(None);
-    assert!(found.is_err(), "nobody noticed the bug");
+    assert!(found.is_err(), "the bug was not detected");
 }
 
-/// What random search finds by itself within so many seeds.
+/// Random search detects each of these bugs within its seed budget.
 #[test]
 fn random_search_finds_planted_bugs() {
     for (bug, seeds) in [

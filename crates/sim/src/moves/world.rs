@@ -1,4 +1,4 @@
-//! The world: the log of the sentinels, the nodes, and everything that is on its way.
+//! The simulated world: the sentinels' log, the nodes and the in-flight events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use slotward_types::{Epoch, Incarnation, Millis, NodeId, Slot};
 
 use super::node::{Data, Node, Record, Reply, What};
 
-/// How many slots there are data in; each shard begins with its share of them.
+/// Number of slots with data, initially split evenly among the shards.
 pub(super) const SLOTS: u16 = 6;
 
-/// Something on its way. Whoever drives the world says when, and whether, it arrives.
+/// An in-flight event. The driver decides when and whether it is delivered.
 #[derive(Debug, Clone)]
 pub(super) enum Flight {
     Topology {
@@ -25,7 +25,7 @@ pub(super) enum Flight {
     },
     /// To the sentinels' log.
     Propose(Entry),
-    /// The order that follows from a topology, once the node's epoch is on its disk.
+    /// The role change that follows a topology, once the node's epoch is durable.
     Role {
         to: usize,
         run: u64,
@@ -87,7 +87,7 @@ impl Flight {
         }
     }
 
-    /// Whether the network can lose or repeat it.
+    /// Whether the network can drop or duplicate it.
     pub(super) fn is_message(&self) -> bool {
         !matches!(
             self,
@@ -99,7 +99,7 @@ impl Flight {
     }
 }
 
-/// What became of it all.
+/// A run's statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Report {
     /// Moves begun.
@@ -110,14 +110,14 @@ pub struct Report {
     pub failovers: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
-    /// Writes acknowledged whose loss replication that does not wait allows.
+    /// Acknowledged writes that were lost, as asynchronous replication allows.
     pub lost_with_tail: u64,
 }
 
-/// What is known of a write.
+/// The record of an executed write.
 #[derive(Debug, Clone, Copy)]
 struct Execution {
-    /// Whether the shard of its node owned the slot, and the node was its master, at that moment.
+    /// Whether the executing node was the master of the slot's owner at that time.
     by_owner: bool,
 }
 
@@ -131,11 +131,11 @@ pub(super) struct World {
     serial: u64,
     writes: u64,
     executed: BTreeMap<u64, Execution>,
-    /// Per slot: what was acknowledged and may not be lost.
+    /// Per slot: the acknowledged writes that must not be lost.
     pub(super) acked: Data,
     committed: BTreeSet<MoveId>,
     pub(super) report: Report,
-    /// The first broken promise.
+    /// The first invariant violation.
     pub(super) violation: Option<String>,
     pub(super) trace: Option<Vec<String>>,
 }
@@ -145,7 +145,7 @@ pub(super) fn shard(number: u64) -> ShardId {
 }
 
 impl World {
-    /// Shards of so many nodes each; the first node of each is its master, all are in sync.
+    /// Creates shards of `per_shard` nodes, all in sync. The first node of each is its master.
     pub(super) fn new(shards: usize, per_shard: usize, in_sync: bool) -> Self {
         let mut world = World {
             now: 1_000,
@@ -243,7 +243,7 @@ impl World {
         self.flights.push(Flight::Topology { to, run, topology });
     }
 
-    /// The log takes an entry; everybody will hear of it.
+    /// Commits an entry and broadcasts the new topology.
     pub(super) fn decide(&mut self, entry: &Entry) -> Result<(), String> {
         self.index += 1;
         let before = self.truth.version;
@@ -270,8 +270,8 @@ impl World {
         self.truth.owner_of(real(slot)).expect("every slot has an owner").id
     }
 
-    /// Whether the node holds its shard's lease: detection and promises are somebody else's, here a
-    /// promotion waits for nothing and takes the lease at once.
+    /// Whether the node holds its shard's lease. Failure detection and promises are not modelled: a
+    /// promotion transfers the lease immediately.
     pub(super) fn has_lease(&self, index: usize) -> bool {
         let node = &self.nodes[index];
         self.truth
@@ -280,7 +280,8 @@ impl World {
             .is_some_and(|shard| node.acting == Some(shard.epoch) && shard.master == node.member)
     }
 
-    /// One event for a node's machine; `data` travels with a piece, `peer` is who sent it.
+    /// Feeds an event to a node's state machine. `data` is a piece's payload, and `peer` its
+    /// sender.
     pub(super) fn step(
         &mut self,
         index: usize,
@@ -346,7 +347,7 @@ impl World {
                     out.end = Some(end.0 as usize);
                 }
             }
-            // Clients that wait are not part of this world: they try again.
+            // Blocked clients are not modelled; they retry.
             MoveEffect::Resume { .. } | MoveEffect::Redirect { .. } => {}
             MoveEffect::RefuseStream { id, attempt } => {
                 let event = MoveEvent::StreamDown { id, attempt };
@@ -366,7 +367,7 @@ impl World {
         self.nodes[index].append(Record { serial: self.serial, what });
     }
 
-    /// Something arrives.
+    /// Delivers an event.
     pub(super) fn deliver(&mut self, flight: Flight) {
         let none = Arc::default();
         let runs = |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
@@ -404,7 +405,8 @@ impl World {
         }
     }
 
-    /// What the node's own machine of `failover` does with a topology, once the epoch is durable.
+    /// Models the role change that the node's `failover` state machine makes once the epoch is
+    /// durable.
     fn take_role(&mut self, index: usize, epoch: Epoch) {
         if epoch <= self.nodes[index].seen {
             return;
@@ -449,7 +451,7 @@ impl World {
         }
     }
 
-    /// Under the slot's lock: who may execute is asked again, and the effect is logged at once.
+    /// Under the slot's lock, rechecks ownership and logs the write.
     fn execute(&mut self, index: usize, slot: u16, write: u64, routed: Admission) {
         let now = self.nodes[index].machine.admit(real(slot));
         let admitted = if planted(Plant::MoveOwnerBeforeLock) { routed } else { now };
@@ -468,12 +470,12 @@ impl World {
         self.flights.push(Flight::Reply { to: index, run, reply });
     }
 
-    /// Rule 10: an answer leaves only in the epoch of its execution, under the lease.
+    /// Rule 10: a reply is sent only under the lease, in the epoch of its execution.
     fn answer(&mut self, to: usize, run: u64, reply: Reply) {
         let node = &self.nodes[to];
         let same_epoch = node.acting == Some(reply.epoch);
         if !(same_epoch || planted(Plant::MoveReplyOfOlderEpoch) && node.acting.is_some()) {
-            // A node that was not told yet waits; nothing is said for an epoch that has passed.
+            // Replies from an earlier epoch are dropped, unless the bug is planted.
             if planted(Plant::MoveReplyOfOlderEpoch) {
                 self.flights.push(Flight::Reply { to, run, reply });
             }
@@ -501,7 +503,7 @@ impl World {
         self.check_all();
     }
 
-    /// A replica acknowledges what it has and takes some more.
+    /// A replica acknowledges its position and fetches more records.
     pub(super) fn pull(&mut self, index: usize, most: usize) {
         let Some((epoch, master)) = self.nodes[index].following else { return };
         let linked = self.nodes[master].awake() && self.nodes[master].acting == Some(epoch);
@@ -509,7 +511,7 @@ impl World {
             return;
         }
         if !self.nodes[index].is_prefix_of(&self.nodes[master].log) {
-            // A full synchronisation, complete when it takes the old copy's place.
+            // A full sync, which replaces the old copy atomically.
             let log = self.nodes[master].log.clone();
             let (live, staged) =
                 (self.nodes[master].live.clone(), self.nodes[master].staged.clone());
@@ -552,7 +554,7 @@ impl World {
         }
     }
 
-    /// Slots begin to move, if the log agrees.
+    /// Starts a slot move, unless the log rejects it.
     pub(super) fn begin(
         &mut self,
         slots: &[u16],
@@ -568,7 +570,7 @@ impl World {
         Some(MoveId(self.truth.moves.ever))
     }
 
-    /// Somebody of the in-sync set becomes master, or the same master goes on.
+    /// Promotes an in-sync member, or confirms the current master.
     pub(super) fn fail_over(&mut self, shard: ShardId, to: usize) {
         let known = &self.truth.shards[&shard];
         let member = self.nodes[to].member;
@@ -577,7 +579,7 @@ impl World {
             return;
         }
         if !confirmed {
-            // A candidate has stopped following before it said how far it is.
+            // A candidate stops replicating before it reports its offset.
             self.nodes[to].following = None;
             self.leave_tail(shard, to);
         }
@@ -588,8 +590,8 @@ impl World {
         self.report.failovers += 1;
     }
 
-    /// The master of a shard changes who may be promoted: out with runs that ended and with `out`,
-    /// in with those that hold what the set has held.
+    /// Updates the in-sync set: removes stopped runs and `out`, and adds replicas that have caught
+    /// up.
     pub(super) fn keep_set(&mut self, shard: ShardId, out: Option<usize>) {
         let master = self.master_of(shard);
         let node = &self.nodes[master];
@@ -623,7 +625,7 @@ impl World {
         let (version, by) = (known.in_sync.version, known.master);
         let set = members.iter().map(|member| index_of(member.node));
         let set: BTreeSet<usize> = set.filter(|&index| index != master).collect();
-        // Rule 3 is tried elsewhere: here the master and the log change their minds as one.
+        // Rule 3 is tested elsewhere. Here the master and the log change atomically.
         if self.decide(&Entry::SetInSync { shard, epoch, version, by, members }).is_ok() {
             self.nodes[master].set = set;
         }
@@ -634,7 +636,7 @@ impl World {
         self.say(|_| format!("n{index} dies"));
     }
 
-    /// A new run, with so much of its log.
+    /// Restarts a node with the first `keep` records of its log.
     pub(super) fn restart(&mut self, index: usize, keep: usize) {
         let old = &self.nodes[index];
         let incarnation = Incarnation(old.member.incarnation.0 + 1);
@@ -646,7 +648,7 @@ impl World {
         self.register(index);
     }
 
-    /// One round in which everything works: what is on its way and not held back arrives.
+    /// Runs one fault-free round, delivering all events that are not held back.
     pub(super) fn round(&mut self, held_back: &dyn Fn(&Flight) -> bool) {
         let (back, now) = std::mem::take(&mut self.flights).into_iter().partition(held_back);
         self.flights = back;
@@ -662,7 +664,7 @@ impl World {
         self.now += 5;
     }
 
-    /// A node's part of such a round.
+    /// Runs one node's part of a round.
     pub(super) fn turn(&mut self, index: usize) {
         self.pull(index, usize::MAX);
         let streams: Vec<MoveId> = self.nodes[index].streams.keys().copied().collect();
@@ -672,7 +674,7 @@ impl World {
         self.tick(index);
     }
 
-    /// The faults stop: everybody runs, every shard has a master.
+    /// Stops the faults: all nodes run, and every shard has a master.
     pub(super) fn heal(&mut self) {
         for index in 0..self.nodes.len() {
             self.nodes[index].frozen = false;
@@ -690,7 +692,7 @@ impl World {
         }
     }
 
-    /// A shard whose master has ended gets another one of the set.
+    /// Promotes an in-sync member if the shard's master has stopped.
     pub(super) fn replace_lost_master(&mut self, shard: ShardId) {
         let known = &self.truth.shards[&shard];
         let master = index_of(known.master.node);

@@ -1,6 +1,6 @@
-//! Clients, and what the workers do for them: look at role and lease, execute, test the lease once
-//! more, answer. Each of these steps is an event of its own, so that a freeze, a demotion or the
-//! end of a lease may come between any two.
+//! Clients and their request path: check role and lease, execute, recheck the lease, reply. Each
+//! step is a separate event, so that a freeze, a demotion or lease expiry can occur between any
+//! two.
 
 use super::plane::Word;
 use super::{Event, MS, Proc, World};
@@ -8,10 +8,10 @@ use crate::history::{KEYS, Mark, Write};
 use crate::register::Call;
 use slotward_failover::{Plant, planted};
 
-/// One client of each shard, which has many operations under way.
+/// A shard's client, with many operations in flight.
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    /// Whom it takes for the master.
+    /// The presumed master.
     target: Option<Proc>,
 }
 
@@ -21,31 +21,31 @@ pub(super) struct Op {
     shard: usize,
     key: usize,
     is_write: bool,
-    /// Answered only when every member of the in-sync set holds what it saw or did.
+    /// Whether the reply waits until every in-sync member has the data read or written.
     in_sync: bool,
     began: u64,
     ended: u64,
     stage: Stage,
     value: u64,
     mark: Mark,
-    /// When, by the omniscient observer, the lease was last tested and held after the execution.
+    /// Whether the lease was actually held at the check after execution.
     tested: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Sent,
-    /// Role and lease have been looked at.
+    /// Role and lease were checked.
     Admitted(Word),
-    /// Executed in this role; the lease is to be tested once more.
+    /// Executed in this role; the lease must be rechecked.
     Executed(Word),
-    /// The last test is passed; the reply is to be written.
+    /// The recheck passed; the reply is pending.
     Tested(Word),
     Over,
 }
 
 impl World {
-    /// New operations.
+    /// Issues new operations.
     pub(super) fn clients(&mut self) {
         if self.idle {
             return;
@@ -85,7 +85,7 @@ impl World {
         &mut self.ops[id as usize - 1]
     }
 
-    /// The next step of an operation.
+    /// Runs an operation's next step.
     pub(super) fn go_on(&mut self, proc: Proc, id: u64) {
         let word = self.procs[proc].plane.word;
         let stage = self.op(id).stage;
@@ -99,7 +99,7 @@ impl World {
                 let shard = self.op(id).shard;
                 self.clients[shard].target = None;
             }
-            // Under the slot lock: another role since then, so look again.
+            // The role changed before the slot lock was taken, so start over.
             Stage::Admitted(before) if before != word => {
                 self.op(id).stage = Stage::Sent;
                 self.soon(proc, id);
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// Goes on with the replies that waited for the replicas, as far as those have answered.
+    /// Releases the held replies that the replicas have acknowledged.
     pub(super) fn release_waiting(&mut self, proc: Proc) {
         let word = self.procs[proc].plane.word;
         let held = self.procs[proc].plane.high_water.mark();
@@ -186,14 +186,14 @@ impl World {
         self.on_acknowledged(shard, word.epoch, in_sync.then_some(mark));
     }
 
-    /// Operations under way when everybody's memory was lost never happen.
+    /// Aborts the in-flight operations after all in-sync data was lost.
     pub(super) fn abandon_ops(&mut self, shard: usize) {
         for op in self.ops.iter_mut().filter(|op| op.shard == shard && op.stage != Stage::Over) {
             op.stage = Stage::Over;
         }
     }
 
-    /// What the clients of one key saw, with the values of `since` and before as the first one.
+    /// Returns one key's client history. Values written before `since` count as the initial value.
     pub(crate) fn calls(&self, shard: usize, key: usize, since: u64) -> Vec<Call> {
         let ops = &self.ops;
         let value = |of: u64| match of {
@@ -214,8 +214,7 @@ impl World {
             .collect()
     }
 
-    /// Whether an operation was executed by whoever a client takes for the master, and its lease
-    /// is still to be tested once more.
+    /// Whether a recent operation is between its execution and the lease recheck.
     pub(crate) fn is_between(&self) -> bool {
         let recent = self.ops.iter().rev().take(20);
         recent.filter(|op| !op.in_sync).any(|op| matches!(op.stage, Stage::Executed(_)))

@@ -1,30 +1,31 @@
-//! What operators and disks do to a node's folder.
+//! Data directory faults: backup, restore, cloning and a full disk.
 
 use super::{MS, Proc, World};
 
 impl World {
-    /// Takes a copy of what the node has promised so far.
+    /// Backs up the node's persisted state.
     pub(crate) fn copy_folder(&mut self, proc: Proc) {
         self.procs[proc].disk.copy = self.procs[proc].disk.state;
     }
 
-    /// Kills the node and starts it from the copy, with so much of its data. Its promises since are forgotten.
+    /// Kills the node and restarts it from the backup with `kept_per_mille` of its data. Later
+    /// promises are lost.
     pub(crate) fn restore_folder(&mut self, proc: Proc, kept_per_mille: u64) {
         self.kill(proc);
-        self.say(|world| format!("{} gets an old copy of its folder", world.name(proc)));
+        self.say(|world| format!("{} is restored from a backup", world.name(proc)));
         self.procs[proc].disk.state = self.procs[proc].disk.copy;
         self.watch.acted.remove(&proc);
         self.start_with(proc, kept_per_mille);
     }
 
-    /// The disk is full for so many milliseconds: writes are repeated until they succeed.
+    /// Fills the disk for `ms` milliseconds. Writes are retried until they succeed.
     pub(crate) fn fill_disk(&mut self, proc: Proc, ms: u64) {
         self.say(|world| format!("the disk of {} is full for {ms} ms", world.name(proc)));
         let disk = &mut self.procs[proc].disk;
         disk.free_at = disk.free_at.max(self.now + ms * MS);
     }
 
-    /// Whether every sentinel would refuse a process that is started from a copy of this node's folder.
+    /// Whether every sentinel would reject a process started from a copy of this node's directory.
     #[cfg(test)]
     pub(crate) fn refuses_clone_of(&self, proc: Proc) -> bool {
         let mut clone = self.member(proc);

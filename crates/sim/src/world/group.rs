@@ -1,4 +1,4 @@
-//! The sentinels' log: openraft is stood in for by one totally ordered log whose leader changes.
+//! The model of the sentinels' Raft log: one totally ordered log with a changing leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,25 +8,25 @@ use slotward_topology::{ShardId, Timing, Topology};
 
 use super::{Event, MS, Proc, Thing, World};
 
-/// An entry on its way into the log.
+/// An in-flight proposal.
 #[derive(Debug)]
 pub(super) struct Proposal {
     from: Proc,
     run: u64,
     id: ProposalId,
     entry: Entry,
-    /// Who led when it was proposed.
+    /// The leader at the time of the proposal.
     leader: Proc,
 }
 
 pub(super) struct Group {
     pub(super) leader: Proc,
-    /// How many of the sentinels, from the first, are voters.
+    /// The first `voters` sentinels are voters.
     pub(super) voters: usize,
     index: u64,
-    /// Every topology that there has been, oldest first.
+    /// Every committed topology, oldest first.
     versions: Vec<Arc<Topology>>,
-    /// Per sentinel: how many of them it has applied.
+    /// Per sentinel: the number of versions applied.
     applied: Vec<usize>,
     pub(super) promotions: Vec<(u64, ShardId, Basis)>,
 }
@@ -48,8 +48,8 @@ impl Group {
         self.versions.last().expect("there is a first one")
     }
 
-    /// What a sentinel that starts finds: what it had applied, or something earlier if the last of
-    /// it was not yet on disk as applied.
+    /// Returns the topology that a sentinel recovers at startup: `behind` versions before the last
+    /// one it applied.
     pub(super) fn on_disk(&mut self, sentinel: Proc, behind: usize) -> Arc<Topology> {
         let applied = &mut self.applied[sentinel];
         *applied = applied.saturating_sub(behind).max(1);
@@ -115,7 +115,7 @@ impl World {
     pub(super) fn commit(&mut self, proposal: Proposal) {
         let Proposal { from, run, id, entry, leader } = proposal;
         let same_run = self.alive(from) && self.procs[from].run == run;
-        // Appended by a leader that is none any more: it may have been carried over, or lost.
+        // An entry appended by a former leader may survive or be lost.
         let lost = leader != self.group.leader && self.random.chance(500);
         if lost || !self.leads_majority(self.group.leader) {
             if same_run {
@@ -156,7 +156,7 @@ impl World {
 
     fn on_promoted(&mut self, shard: ShardId, basis: Basis) {
         if matches!(basis, Basis::AllRestarted | Basis::Forced) {
-            // Nobody who had acknowledged anything is left.
+            // No node that acknowledged writes is left.
             let name = &self.topology().shards[&shard].name;
             let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);
             let lost = lost.expect("every shard was planned");
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// A sentinel applies what it has of the log: the next entry, or all.
+    /// Applies the next committed entry, or all of them, on a sentinel.
     pub(super) fn catch_up_log(&mut self, sentinel: Proc) {
         let (have, there) = (self.group.applied[sentinel], self.group.versions.len());
         let leader = self.group.leader;
@@ -180,7 +180,7 @@ impl World {
         self.step_sentinel(sentinel, SentinelEvent::Applied(topology));
     }
 
-    /// Puts an entry into the log at once (for directed stories).
+    /// Commits an entry immediately (for scenarios).
     pub(crate) fn append(&mut self, entry: &Entry) -> Outcome {
         self.group.index += 1;
         let mut topology = Topology::clone(self.group.newest());
@@ -197,17 +197,17 @@ impl World {
         outcome
     }
 
-    /// So many of the sentinels are voters; they learn of it when they next learn who leads.
+    /// Sets the number of voters. Sentinels learn of it with their next leader notification.
     pub(crate) fn set_voters(&mut self, voters: usize) {
         self.group.voters = voters;
     }
 
-    /// The sentinel learns who leads and who votes.
+    /// Notifies a sentinel of the leader and the voters.
     pub(crate) fn regroup(&mut self, sentinel: Proc) {
         self.due(100, sentinel, Event::Elected);
     }
 
-    /// Who leads the sentinels.
+    /// The Raft leader.
     pub(crate) fn leader(&self) -> Proc {
         self.group.leader
     }

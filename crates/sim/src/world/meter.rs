@@ -1,4 +1,4 @@
-//! What the control plane costs, by a real clock that whoever wants to know brings along.
+//! Measures the control plane's cost with a real clock that the caller supplies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use slotward_topology::Topology;
 
 use super::{Event, Proc};
 
-/// Tells real time.
+/// Returns real elapsed time.
 pub type RealClock = fn() -> Duration;
 
-/// Counts since it was last taken.
+/// Counters since the last reset.
 #[derive(Debug, Clone)]
 pub struct Meter {
     clock: RealClock,
-    /// Messages, by what they are, on the streams between nodes and sentinels: how many, and their bytes.
+    /// Count and bytes of the messages between nodes and sentinels, by kind.
     pub messages: BTreeMap<&'static str, (u64, u64)>,
     /// Bytes that each process has sent and received on these streams.
     pub bytes: BTreeMap<Proc, u64>,
-    /// Processor time that each process has spent deciding.
+    /// CPU time that each process has spent in its state machine.
     pub busy: BTreeMap<Proc, Duration>,
-    /// What each stream was told last, as the shells remember it.
+    /// The last topology sent on each stream, as the I/O drivers track it.
     told: BTreeMap<(Proc, Proc), Arc<Topology>>,
-    /// The last news of a topology that were measured, and the last health: all nodes are sent the same.
+    /// Cached sizes of the last topology delta and health message, which all nodes share.
     last_topology: ((u64, u64), u64),
     last_health: (usize, u64),
 }
@@ -44,7 +44,7 @@ impl Meter {
         }
     }
 
-    /// Goes on counting from nothing; what streams were told stays known.
+    /// Returns a meter with zeroed counters and the same stream state.
     pub(super) fn next(&mut self) -> Meter {
         Meter { told: std::mem::take(&mut self.told), ..Meter::new(self.clock) }
     }

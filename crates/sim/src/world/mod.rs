@@ -1,7 +1,7 @@
-//! The world: virtual time, processes, and what each of them does when something reaches it.
+//! The simulated world: virtual time, processes and event dispatch.
 //!
-//! Time is in microseconds, so that the whole milliseconds in which the machines count are as coarse
-//! here as they are in a process.
+//! Time is in microseconds, so that the state machines' millisecond clocks are as coarse as in
+//! production.
 
 mod clients;
 mod folders;
@@ -43,28 +43,28 @@ pub(crate) const MS: u64 = 1000;
 const TICK: u64 = 10 * MS;
 const MAINTAIN: u64 = 10 * MS;
 
-/// What a world is made of.
+/// A world's configuration.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// From this everything follows.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// How many sentinels.
+    /// Number of sentinels.
     pub sentinels: usize,
-    /// How many of them are voters at first.
+    /// Initial number of voters.
     pub voters: usize,
-    /// How many nodes each shard has.
+    /// Number of nodes in each shard.
     pub shards: Vec<usize>,
-    /// The times that all keep.
+    /// The timing settings.
     pub timing: Timing,
-    /// By how much the fastest clock is ahead of the slowest, in percent; the drift margin if it is
-    /// as large as that of the times.
+    /// Maximum clock drift between processes, in percent. The protocol tolerates up to the margin
+    /// in `timing`.
     pub drift_percent: u64,
-    /// How long a silent replication link lasts.
+    /// The replication link's idle timeout.
     pub repl_timeout: u64,
 }
 
 impl Plan {
-    /// One shard of this many nodes and three sentinels with the default times.
+    /// One shard of `nodes` nodes and three sentinels, with default timing.
     pub fn one_shard(seed: u64, nodes: usize) -> Plan {
         Plan {
             seed,
@@ -83,16 +83,16 @@ enum Machine {
     Node(Box<NodeMachine>),
 }
 
-/// What survives a crash.
+/// State that survives a crash.
 #[derive(Debug, Default)]
 struct Disk {
     revoked: Revocations,
     state: NodeState,
-    /// As it was when the folder was last copied.
+    /// The state at the last backup.
     copy: NodeState,
-    /// Rises with every start, whatever becomes of the folder: the server takes it from the clock.
+    /// Increases on every start, even after a restore: the server derives it from the clock.
     incarnation: u64,
-    /// What is being written, in order.
+    /// In-flight writes, in order.
     writing: VecDeque<Kept>,
     free_at: u64,
 }
@@ -103,7 +103,7 @@ enum Kept {
     State(NodeState),
 }
 
-/// A clock of its own: where it began, and how many of its microseconds pass in a million.
+/// A process's clock: its initial offset, and its rate in microseconds per second.
 #[derive(Debug, Clone, Copy)]
 struct Clock {
     offset: u64,
@@ -112,16 +112,16 @@ struct Clock {
 
 struct Process {
     machine: Option<Machine>,
-    /// Raised by every start; what was meant for an earlier run is dropped.
+    /// Incremented on every start. Events for an earlier run are dropped.
     run: u64,
     frozen: bool,
     clock: Clock,
     disk: Disk,
     /// Events that came while it was frozen.
     waiting: VecDeque<Event>,
-    /// Open connections to the other kind: from a node to sentinels, from a sentinel to nodes.
+    /// Open streams: a node's to sentinels, or a sentinel's to nodes.
     streams: BTreeMap<Proc, ConnId>,
-    /// When the other end of each was last heard.
+    /// Time of the last message from each peer.
     heard: BTreeMap<Proc, u64>,
     /// A node's data; idle in a sentinel.
     plane: Plane,
@@ -130,7 +130,7 @@ struct Process {
 #[derive(Debug, Clone)]
 enum Event {
     Tick,
-    /// Who leads is told late, but never in the wrong order.
+    /// A leader notification: delayed, but never reordered.
     Elected,
     Sentinel(SentinelEvent),
     Node(NodeEvent),
@@ -138,20 +138,20 @@ enum Event {
     /// On a stream.
     ToSentinel(ConnId, ToSentinel),
     ToNode(ConnId, ToNode),
-    /// Carrying out an order takes time.
+    /// A role change has completed.
     OrderDone(u64),
     /// On a replication link.
     LinkMessage(ConnId, LinkMessage),
     /// The other end closed it.
     Closed(ConnId),
-    /// A client's operation goes on.
+    /// The next step of a client operation.
     Op(u64),
-    /// The process ends of its own accord.
+    /// The process exits voluntarily.
     Exit,
 }
 
 impl Event {
-    /// What it says, if it is worth a line of its own.
+    /// Whether the event is omitted from the trace.
     fn is_quiet(&self) -> bool {
         matches!(
             self,
@@ -167,13 +167,13 @@ impl Event {
 }
 
 enum Thing {
-    /// Something local to a process is due.
+    /// A process-local event.
     Due {
         to: Proc,
         run: u64,
         event: Event,
     },
-    /// Something has crossed the network.
+    /// A message delivery.
     Arrive {
         from: Proc,
         to: Proc,
@@ -185,10 +185,10 @@ enum Thing {
     Clients,
 }
 
-/// Takes the lines of the story.
+/// Receives trace lines.
 type Teller = Box<dyn FnMut(&str)>;
 
-/// The world.
+/// The simulation's state.
 pub struct World {
     pub(crate) now: u64,
     pub(crate) random: Random,
@@ -205,11 +205,11 @@ pub struct World {
     ops: Vec<clients::Op>,
     pub(crate) watch: Watch,
     stops: BTreeSet<Proc>,
-    /// Clients ask for nothing.
+    /// Whether clients are paused.
     pub(crate) idle: bool,
     pub(crate) published: Vec<(u64, &'static str, String)>,
     trace: Option<Teller>,
-    /// How many events there have been.
+    /// Number of events processed.
     pub(crate) events: u64,
     meter: Option<Meter>,
 }
@@ -222,7 +222,7 @@ pub(crate) fn node_id(proc: Proc) -> NodeId {
 }
 
 impl World {
-    /// A world in which everything is about to start.
+    /// Creates a world and starts all processes.
     pub fn new(plan: Plan) -> World {
         let mut random = Random::new(plan.seed);
         let nodes: usize = plan.shards.iter().sum();
@@ -272,7 +272,7 @@ impl World {
         world
     }
 
-    /// Has every line of the story told from here on.
+    /// Enables tracing.
     pub fn tell(&mut self, to: impl FnMut(&str) + 'static) {
         self.trace = Some(Box::new(to));
     }
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    // --- who is who
+    // --- process identity
 
     /// Every node.
     pub fn nodes(&self) -> std::ops::Range<Proc> {
@@ -317,7 +317,7 @@ impl World {
                 return index;
             }
         }
-        unreachable!("{node} is no node")
+        unreachable!("{node} is not a node")
     }
 
     /// The nodes of the shard.
@@ -335,7 +335,7 @@ impl World {
         usize::from(u16::from_le_bytes([bytes[1], bytes[0]])) - 1
     }
 
-    /// How a process is called in the story.
+    /// A process's name in the trace.
     pub(crate) fn name(&self, proc: Proc) -> String {
         if self.is_sentinel(proc) {
             format!("s{}", proc + 1)
@@ -387,7 +387,7 @@ impl World {
         self.queue.push(Reverse((self.now + after, self.order, index)));
     }
 
-    /// Something local to a process, after this time.
+    /// Schedules a process-local event.
     fn due(&mut self, after: u64, to: Proc, event: Event) {
         let run = self.procs[to].run;
         self.schedule(after, Thing::Due { to, run, event });
@@ -400,7 +400,7 @@ impl World {
             }
             self.queue.pop();
             self.now = at;
-            let thing = self.things[index].take().expect("everything queued is there");
+            let thing = self.things[index].take().expect("a queued event exists");
             self.spare.push(index);
             self.events += 1;
             self.happen(thing);
@@ -408,19 +408,19 @@ impl World {
         self.now = self.now.max(until);
     }
 
-    /// Counts from now on what the control plane costs; gives what was counted before.
+    /// Starts a new cost measurement and returns the previous one.
     pub fn measure(&mut self, clock: RealClock) -> Meter {
         let mut counted = self.meter.take().unwrap_or_else(|| Meter::new(clock));
         self.meter = Some(counted.next());
         counted
     }
 
-    /// Lets so many milliseconds pass.
+    /// Runs for `ms` milliseconds.
     pub fn run_for(&mut self, ms: u64) {
         self.run_to(self.now + ms * MS);
     }
 
-    /// Lets time pass until this holds, at most so many milliseconds; whether it does.
+    /// Runs until the condition holds, for at most `ms` milliseconds. Returns whether it holds.
     pub(crate) fn run_until(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
         let until = self.now + ms * MS;
         while !holds(self) && self.now < until && self.watch.violation.is_none() {
@@ -457,7 +457,7 @@ impl World {
         }
     }
 
-    /// An event reaches a process, if it is still the same run, or waits until it thaws.
+    /// Delivers an event unless the process has restarted. Queues it while the process is frozen.
     fn reach(&mut self, to: Proc, run: u64, event: Event) {
         if !self.alive(to) || self.procs[to].run != run {
             return;
@@ -513,22 +513,22 @@ impl World {
         }
     }
 
-    // --- life and death
+    // --- process lifecycle
 
     /// Starts a process; a node starts empty.
     pub fn start(&mut self, proc: Proc) {
         self.start_with(proc, 0);
     }
 
-    /// Starts a sentinel that finds the log as it was so many changes ago.
+    /// Starts a sentinel whose topology is `changes` versions behind.
     pub(crate) fn start_behind(&mut self, sentinel: Proc, changes: usize) {
         self.group.on_disk(sentinel, changes);
         self.start(sentinel);
     }
 
-    /// Starts a process; a node still has so many per mille of what it had.
+    /// Starts a process. A node recovers `kept_per_mille` of its data.
     pub(crate) fn start_with(&mut self, proc: Proc, kept_per_mille: u64) {
-        assert!(!self.alive(proc), "{proc} runs already");
+        assert!(!self.alive(proc), "{proc} is already running");
         self.procs[proc].run += 1;
         self.procs[proc].frozen = false;
         self.procs[proc].waiting.clear();
@@ -545,7 +545,7 @@ impl World {
         self.due(MS, proc, Event::Tick);
     }
 
-    /// The process ends, and the kernel closes its connections: who can be reached notices.
+    /// Kills the process. The kernel closes its connections, so reachable peers notice.
     pub fn kill(&mut self, proc: Proc) {
         if self.end(proc) {
             self.say(|world| format!("{} is killed", world.name(proc)));
@@ -558,7 +558,7 @@ impl World {
         }
     }
 
-    /// The machine loses its power: nobody is told.
+    /// Simulates a power failure: peers are not notified.
     pub fn power_off(&mut self, proc: Proc) {
         if self.end(proc) {
             self.say(|world| format!("{} loses its power", world.name(proc)));
@@ -573,7 +573,7 @@ impl World {
             return false;
         }
         self.procs[proc].frozen = false;
-        // A write that was under way has reached the disk, or it has not.
+        // An in-flight write may or may not have reached the disk.
         while let Some(kept) = self.procs[proc].disk.writing.pop_front() {
             if !self.random.chance(500) {
                 break;
@@ -584,7 +584,7 @@ impl World {
         true
     }
 
-    /// `SIGSTOP`, or a machine that stands still: everything that comes waits.
+    /// Simulates `SIGSTOP` or a paused machine. Incoming events are queued.
     pub fn freeze(&mut self, proc: Proc) {
         if self.usable(proc) {
             self.say(|world| format!("{} freezes", world.name(proc)));
@@ -592,7 +592,7 @@ impl World {
         }
     }
 
-    /// It goes on. Which of its threads runs first is open.
+    /// Resumes a frozen process. Its threads run in random order.
     pub fn thaw(&mut self, proc: Proc) {
         if !self.procs[proc].frozen {
             return;
@@ -611,44 +611,44 @@ impl World {
         }
     }
 
-    /// Nothing passes from one to the other any more.
+    /// Blocks traffic in one direction.
     pub fn cut(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.insert((from, to)) {
             self.say(|world| {
-                format!("nothing passes from {} to {}", world.name(from), world.name(to))
+                format!("traffic blocked from {} to {}", world.name(from), world.name(to))
             });
         }
     }
 
-    /// It passes again; what TCP held back follows.
+    /// Restores traffic in one direction, and delivers TCP's retransmissions.
     pub fn mend(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.remove(&(from, to)) {
             self.say(|world| {
-                format!("it passes again from {} to {}", world.name(from), world.name(to))
+                format!("traffic restored from {} to {}", world.name(from), world.name(to))
             });
             self.release_held(from, to);
         }
     }
 
-    /// Cuts both ways between the two.
+    /// Blocks traffic in both directions.
     pub fn part(&mut self, one: Proc, other: Proc) {
         self.cut(one, other);
         self.cut(other, one);
     }
 
-    /// Cuts it off from everybody.
+    /// Partitions a process from all others.
     pub fn isolate(&mut self, proc: Proc) {
         for other in self.procs().filter(|&other| other != proc) {
             self.part(proc, other);
         }
     }
 
-    /// Cuts each of them off from everybody.
+    /// Isolates each of these processes.
     pub(crate) fn isolate_all(&mut self, procs: &[Proc]) {
         procs.iter().for_each(|&proc| self.isolate(proc));
     }
 
-    /// Mends all its connections.
+    /// Heals all partitions of a process.
     pub fn rejoin(&mut self, proc: Proc) {
         for other in self.procs() {
             self.mend(proc, other);
@@ -656,7 +656,7 @@ impl World {
         }
     }
 
-    /// Everything works again from now on, and everybody runs.
+    /// Clears all faults and starts all stopped processes.
     pub fn heal(&mut self) {
         self.say(|_| "--- the faults end".to_owned());
         self.faults = Faults::none();
@@ -682,7 +682,7 @@ impl World {
         self.due(after, proc, Event::Written(id));
     }
 
-    /// What is written there takes at least so many milliseconds from now on.
+    /// Stalls the process's disk for `ms` milliseconds.
     pub(crate) fn stall_disk(&mut self, proc: Proc, ms: u64) {
         self.procs[proc].disk.free_at = self.now + ms * MS;
     }
@@ -705,7 +705,7 @@ impl World {
         }
     }
 
-    /// What shells and the network do by themselves: elections, streams, links, copying.
+    /// Background work: elections, stream reconnects and log replication.
     fn maintain(&mut self) {
         self.elect();
         self.open_streams();
@@ -723,7 +723,7 @@ impl World {
         self.group.newest()
     }
 
-    /// Promotions so far: when, of which shard, why.
+    /// The promotions so far: time, shard and basis.
     pub(crate) fn promotions(&self) -> &[(u64, ShardId, Basis)] {
         &self.group.promotions
     }
@@ -735,7 +735,7 @@ impl World {
     }
 }
 
-/// `a`, `b`, …, and numbers when there are no more.
+/// A shard's label: `a` to `z`, then numbers.
 fn letters(shard: usize) -> String {
     match u8::try_from(shard) {
         Ok(index @ 0..26) => char::from(b'a' + index).to_string(),
@@ -743,8 +743,8 @@ fn letters(shard: usize) -> String {
     }
 }
 
-/// Rates from the slowest to the fastest that the margin allows; both ends are as likely as all
-/// between.
+/// Picks a clock rate within the drift margin. Each extreme is as likely as all other rates
+/// combined.
 fn clock_rate(random: &mut Random, drift_percent: u64) -> u64 {
     let most = drift_percent * 10_000;
     1_000_000
@@ -756,7 +756,7 @@ fn clock_rate(random: &mut Random, drift_percent: u64) -> u64 {
 }
 
 impl Tcp {
-    /// Whether the event belongs to a connection, and to which.
+    /// Returns the event's connection, if any.
     fn of(event: &Event) -> Option<ConnId> {
         match event {
             Event::ToSentinel(conn, _)

@@ -1,8 +1,8 @@
 //! Connections and messages.
 //!
-//! A connection keeps its order. While nothing passes, what was sent on it waits (TCP sends it
-//! again) and arrives when it can, unless one end has closed meanwhile. Messages between sentinels
-//! travel alone: late, twice, in any order, or not at all.
+//! A connection preserves order. During a partition its messages are queued (TCP retransmits) and
+//! delivered later, unless either end has closed. Messages between sentinels are datagrams: they
+//! may be delayed, duplicated, reordered or lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,27 +10,27 @@ use slotward_failover::{NodeEvent, SentinelEvent, SentinelId, StreamId};
 
 use super::{Event, MS, Proc, Thing, World};
 
-/// Names a connection for ever.
+/// Identifies a connection. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ConnId(pub(super) u64);
 
-/// Connections, as opposed to messages that travel alone.
+/// Connection traffic, as opposed to datagrams.
 pub(super) struct Tcp;
 
-/// After this silence a node gives up the connection to a sentinel.
+/// Idle time after which a node drops its connection to a sentinel.
 const KEEP_ALIVE: u64 = 2_000 * MS;
 
 #[derive(Default)]
 pub(super) struct Net {
-    /// Directed pairs that nothing passes.
+    /// Blocked `(from, to)` pairs.
     pub(super) cuts: BTreeSet<(Proc, Proc)>,
-    /// Machines without power: not even a refusal comes from there.
+    /// Powered-off machines, which do not even send resets.
     pub(super) dark: BTreeSet<Proc>,
     /// When the last message of a connection arrives, per direction.
     last: BTreeMap<(ConnId, Proc), u64>,
-    /// Messages that wait for a cut to mend.
+    /// Messages waiting for a partition to heal.
     held: BTreeMap<(Proc, Proc), VecDeque<(u64, Event)>>,
-    /// What is sent from one to the other takes at least until then (for directed stories).
+    /// Earliest delivery time per direction (for scenarios).
     pub(super) slow: BTreeMap<(Proc, Proc), u64>,
     conns: u64,
 }
@@ -45,7 +45,7 @@ impl Net {
     }
 
     pub(super) fn hold_back(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
-        // What travels alone is not sent again.
+        // Datagrams are not retransmitted.
         if Tcp::of(&event).is_some() {
             self.held.entry((from, to)).or_default().push_back((run, event));
         }
@@ -65,7 +65,7 @@ impl World {
         50 + self.random.below(self.faults.delay_max.max(MS))
     }
 
-    /// On a connection: in order, and sooner or later.
+    /// Sends on a connection: reliable and in order.
     pub(super) fn send_on(&mut self, conn: ConnId, from: Proc, to: Proc, event: Event) {
         if let Some(meter) = &mut self.meter {
             meter.sent(from, to, &event);
@@ -91,7 +91,7 @@ impl World {
         self.arrive(at - self.now, from, to, event);
     }
 
-    /// Between sentinels: each message alone.
+    /// Sends a datagram between sentinels.
     pub(super) fn send_alone(&mut self, from: Proc, to: Proc, event: Event) {
         if !self.net.passes(from, to) || self.random.chance(self.faults.loss) {
             return;
@@ -114,12 +114,12 @@ impl World {
         self.schedule(after, Thing::Arrive { from, to, run, event });
     }
 
-    /// What one sends to the other from now on arrives no earlier than in so many milliseconds.
+    /// Delays new messages in this direction until `ms` milliseconds from now.
     pub(crate) fn slow(&mut self, from: Proc, to: Proc, ms: u64) {
         self.net.slow.insert((from, to), self.now + ms * MS);
     }
 
-    /// A message has crossed. One on a connection that is not known here is answered by a reset.
+    /// Receives a message. One for an unknown connection triggers a reset.
     pub(super) fn receive(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
         let Some(conn) = Tcp::of(&event) else {
             self.reach(to, run, event);
@@ -135,14 +135,14 @@ impl World {
         }
     }
 
-    /// Whether this end has the connection. A listening socket takes a new link.
+    /// Whether this end has the connection. A listening socket accepts new links.
     fn knows(&self, proc: Proc, other: Proc, conn: ConnId) -> bool {
         self.alive(proc)
             && (self.procs[proc].streams.get(&other) == Some(&conn)
                 || self.procs[proc].plane.knows(conn))
     }
 
-    /// Tells the other end that this one has closed.
+    /// Notifies the peer that this end has closed.
     pub(super) fn close_to(&mut self, from: Proc, to: Proc, conn: ConnId) {
         self.send_on(conn, from, to, Event::Closed(conn));
     }
@@ -169,12 +169,12 @@ impl World {
     pub(super) fn release_held(&mut self, from: Proc, to: Proc) {
         let Some(held) = self.net.held.remove(&(from, to)) else { return };
         for (run, event) in held {
-            // At once, so that nothing sent later overtakes it.
+            // Immediately, so that later messages cannot overtake it.
             self.receive(from, to, run, event);
         }
     }
 
-    /// Nodes keep a stream to every sentinel, and give one up on which nothing is heard.
+    /// Keeps a stream open from every node to every sentinel, and drops those that time out.
     pub(super) fn open_streams(&mut self) {
         for node in self.nodes() {
             if !self.usable(node) {

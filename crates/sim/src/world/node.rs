@@ -1,4 +1,4 @@
-//! What a node's shell does with its machine's effects.
+//! Executes the effects of a node's state machine.
 
 use slotward_failover::{
     DataPlane, NodeConfig, NodeEffect, NodeEvent, NodeMachine, Registration, SentinelId, ToNode,
@@ -12,7 +12,7 @@ use super::plane::{Order, Plane};
 use super::{Event, Kept, MS, Machine, Meter, Proc, World};
 use crate::history::WRITE_BYTES;
 
-/// A replica that lacks more than this is not proposed for the in-sync set.
+/// Maximum lag of a replica that is proposed for the in-sync set.
 const LAG_BYTES_MAX: u64 = 10 * WRITE_BYTES;
 
 impl World {
@@ -143,21 +143,21 @@ impl World {
         }
     }
 
-    /// Says this to a node, as a client or an operator would.
+    /// Sends an event to a node, as a client or operator would.
     pub fn tell_node(&mut self, node: Proc, event: NodeEvent) {
         self.step_node(node, event);
     }
 
-    /// The same, if it runs.
+    /// Sends an event to a node if it is running and not frozen.
     pub(crate) fn tell_if_alive(&mut self, node: Proc, event: NodeEvent) {
         if self.usable(node) {
-            self.say(|world| format!("{} is told: {event:?}", world.name(node)));
+            self.say(|world| format!("{} receives: {event:?}", world.name(node)));
             self.step_node(node, event);
         }
     }
 
     #[cfg(test)]
-    /// Whether the node has said that its process may end.
+    /// Whether the node has signalled that it is ready to exit.
     pub(crate) fn stopped(&self, proc: Proc) -> bool {
         self.stops.contains(&proc)
     }

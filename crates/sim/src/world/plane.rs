@@ -1,8 +1,8 @@
 //! A node's data plane: its log and data, its role as the workers see it, the link to its master and
 //! the sessions of its replicas.
 //!
-//! What the node's shell does is followed step by step; what `replication` decides (handshake, who
-//! may go on where) is decided by it here, too.
+//! Mirrors the node's I/O driver step by step, and uses the real `replication` crate for the
+//! handshake and partial sync decisions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,29 +21,29 @@ use super::{Event, MS, Proc, World};
 use crate::history::{History, WRITE_BYTES, Write};
 use crate::random::Random;
 
-/// In how many pieces a data set travels.
+/// Number of chunks in a full sync.
 const COPY_PARTS: u32 = 4;
 
-/// What is said on a replication link.
+/// A message on a replication link.
 #[derive(Debug, Clone)]
 pub(super) enum LinkMessage {
-    /// The replica shakes hands.
+    /// The replica's handshake commands.
     Says(Vec<u8>),
-    /// The master answers.
+    /// The master's handshake replies.
     Lines(Vec<String>),
-    /// The master is to send this piece of its data set (local to the master).
+    /// A master-local event: send this chunk of the dataset.
     Sending(u32, Arc<History>),
     /// A piece of the master's data set.
     Copy(u32, Arc<History>),
-    /// What the master's log has more, from this write on.
+    /// New writes, starting at this index.
     Data(usize, Vec<Write>),
     /// The master's clock and lease.
     Stamp(Millis, Millis),
-    /// How far the replica is, with the clock that it answers.
+    /// The replica's offset, with the echoed timestamp.
     Ack(ReplOffset, Option<Millis>),
 }
 
-/// What the machine orders; carried out one after the other, each in its time.
+/// A role change requested by the state machine. They run sequentially, and each takes time.
 #[derive(Debug, Clone)]
 pub(super) enum Order {
     Follow { epoch: Epoch, master: Member, proc: Proc },
@@ -86,7 +86,7 @@ struct ReplicaLink {
 struct Session {
     replica: Proc,
     peer: Peer,
-    /// How many writes it has been sent, once its stream has begun.
+    /// Number of writes sent, once streaming has started.
     online: Option<usize>,
     heard: u64,
 }
@@ -95,12 +95,12 @@ pub(super) struct Plane {
     pub(super) log: Arc<Log>,
     pub(super) history: History,
     pub(super) word: Word,
-    /// The lease as the workers see it, and as the machine holds it.
+    /// The lease as the workers see it, and as the state machine granted it.
     pub(super) lease_until: Millis,
     told: Option<(Epoch, Millis)>,
     orders: VecDeque<Order>,
     busy: Option<u64>,
-    /// The epoch that it was master of before the order under way.
+    /// The epoch in which it was master before the current role change.
     was: Option<Epoch>,
     order_number: u64,
     us: Option<LinkMember>,
@@ -112,11 +112,11 @@ pub(super) struct Plane {
     sessions: BTreeMap<ConnId, Session>,
     /// Operations whose replies wait for every replica.
     pub(super) waiting: Vec<u64>,
-    /// How much all of them hold.
+    /// The offset that all replicas have acknowledged.
     pub(super) high_water: HighWater,
 }
 
-/// The epoch that a replica tells with `REPLCONF`.
+/// The epoch that a replica announces with `REPLCONF`.
 fn told_epoch(args: Args<'_>) -> Option<Epoch> {
     let name = (1..args.len()).find(|&index| &args[index] == b"slotward-epoch")?;
     String::from_utf8_lossy(&args[name + 1]).parse().ok().map(Epoch)
@@ -154,7 +154,7 @@ impl Plane {
         }
     }
 
-    /// The plane of a new run, which still has this of the old one's data.
+    /// Creates the data plane after a restart, keeping the first `len` writes.
     pub(super) fn restarted(proc: Proc, random: &mut Random, before: &Plane, len: usize) -> Plane {
         let mut plane = Plane::new(proc, random);
         if len > 0 {
@@ -162,7 +162,8 @@ impl Plane {
             history.truncate(len);
             plane.log.restart(id, history.offset(), Some(0));
             plane.history = history;
-            // What it lost is known to others under that name: as a master it begins a new one.
+            // Other nodes may have the lost writes under this replication id, so a promotion must
+            // generate a new one.
             plane.following = true;
         }
         plane
@@ -173,7 +174,7 @@ impl Plane {
             || self.link.as_ref().is_some_and(|link| link.conn == conn)
     }
 
-    /// Forgets all its links: who the other ends are.
+    /// Removes all links and returns their peers.
     pub(super) fn take_links(&mut self) -> Vec<(Proc, ConnId)> {
         let link = self.link.take().map(|link| (link.proc, link.conn));
         let sessions = std::mem::take(&mut self.sessions);
@@ -194,7 +195,7 @@ impl Plane {
         const _: () = assert!(WRITE_BYTES == 8);
         let end = self.log.append_verbatim(&bytes, 0, Target::Barrier);
         self.history.push(write);
-        assert_eq!(end, self.history.offset(), "log and data go together");
+        assert_eq!(end, self.history.offset(), "log and data are consistent");
     }
 }
 
@@ -224,13 +225,13 @@ impl World {
         self.set_lease(proc, told);
     }
 
-    /// Whether the workers would let replies of this role out now.
+    /// Whether the workers would send replies as master now.
     pub(super) fn holds_lease(&self, proc: Proc) -> bool {
         let plane = &self.procs[proc].plane;
         self.alive(proc) && plane.word.master && self.local(proc) < plane.lease_until
     }
 
-    // --- orders
+    // --- role changes
 
     pub(super) fn order(&mut self, proc: Proc, order: Order) {
         self.procs[proc].plane.orders.push_back(order);
@@ -265,7 +266,7 @@ impl World {
     }
 
     pub(super) fn order_done(&mut self, proc: Proc, number: u64) {
-        assert_eq!(self.procs[proc].plane.busy, Some(number), "orders end in order");
+        assert_eq!(self.procs[proc].plane.busy, Some(number), "role changes complete in order");
         self.procs[proc].plane.busy = None;
         let order = self.procs[proc].plane.orders.pop_front().expect("it was under way");
         self.say(|world| {
@@ -342,7 +343,7 @@ impl World {
 
     // --- the replica's end
 
-    /// Connects where it is to, and gives up what is silent, on both ends.
+    /// Connects to the master if needed, and drops timed-out links on both ends.
     pub(super) fn keep_link(&mut self, proc: Proc) {
         self.end_silent_sessions(proc);
         let patience = self.plan.repl_timeout;
@@ -427,7 +428,7 @@ impl World {
                 let plane = &mut self.procs[proc].plane;
                 assert_eq!(plane.history.len(), from, "a link has no gaps");
                 writes.into_iter().for_each(|write| plane.push(write));
-                // Somebody waits for that.
+                // Held replies may be waiting for this acknowledgement.
                 self.send_ack(proc, None);
             }
             LinkMessage::Stamp(sent, lease) => {
@@ -489,7 +490,7 @@ impl World {
             return;
         }
         let (id, offset, epoch) = (*id, *offset, *epoch);
-        assert_eq!(whole.offset(), offset, "the data set is as of the offset that was told");
+        assert_eq!(whole.offset(), offset, "the snapshot matches the announced offset");
         plane.history = History::clone(whole);
         plane.log.restart(id, offset, Some(0));
         self.kick(proc);
@@ -516,7 +517,7 @@ impl World {
         self.send_on(conn, proc, to, Event::LinkMessage(conn, ack));
     }
 
-    /// The machine answers the master's clock: at once, or when the link is there again.
+    /// Acknowledges the master's lease ping, now or once the link is up.
     pub(super) fn answer_master(&mut self, proc: Proc, ack: LeaseAck) {
         if ack.from == self.member(proc) {
             self.procs[proc].plane.answer = Some(ack);
@@ -524,7 +525,7 @@ impl World {
         } else if let Some(ReplicaLink { proc: to, state: LinkState::Up, .. }) =
             self.procs[proc].plane.link
         {
-            // A broken machine speaks for others.
+            // A planted bug acknowledges on behalf of another node.
             let after = self.random.below(MS);
             self.due(after, to, Event::Node(NodeEvent::LeaseAck(ack)));
         }
@@ -538,7 +539,7 @@ impl World {
             .filter(|link| matches!(link.state, LinkState::Up))
             .map(|link| link.epoch);
         let Some(epoch) = up else { return };
-        // What answers the clock of another epoch's master is not for this one.
+        // Drop an acknowledgement meant for another epoch's master.
         if let Some(ack) = plane.answer.take()
             && ack.epoch == epoch
         {
@@ -565,7 +566,7 @@ impl World {
         }
     }
 
-    /// The master gives a link up of its own accord.
+    /// Closes a link from the master's side.
     pub(super) fn end_session(&mut self, proc: Proc, conn: ConnId, replica: Proc) {
         let Some(session) = self.procs[proc].plane.sessions.remove(&conn) else { return };
         if let Some(member) = session.peer.member {
@@ -580,7 +581,7 @@ impl World {
         while at < bytes.len() {
             let (mut spans, mut decoder) = (Vec::new(), CommandDecoder::default());
             let decoded = decoder.decode(&mut bytes, at, &mut spans, &Limits::default());
-            let Ok(Decoded::Command { end }) = decoded else { panic!("we said it ourselves") };
+            let Ok(Decoded::Command { end }) = decoded else { panic!("our own command is valid") };
             at = end;
             let args = Args::new(&bytes, &spans);
             let plane = &mut self.procs[proc].plane;
@@ -596,7 +597,7 @@ impl World {
                     other => panic!("{other:?} in a handshake"),
                 },
                 b"PSYNC" => {
-                    let resume = parse_psync(&args[1], &args[2]).expect("we said it ourselves");
+                    let resume = parse_psync(&args[1], &args[2]).expect("our own command is valid");
                     self.grant(proc, conn, resume);
                     return;
                 }
@@ -608,7 +609,7 @@ impl World {
         self.send_on(conn, proc, to, Event::LinkMessage(conn, LinkMessage::Lines(lines)));
     }
 
-    /// A replica asks to be synchronised: is it of our epoch, and may it go on where it is?
+    /// Handles `PSYNC`: checks the replica's epoch, then chooses a partial or full sync.
     fn grant(&mut self, proc: Proc, conn: ConnId, resume: Option<Resume>) {
         let plane = &self.procs[proc].plane;
         let session = &plane.sessions[&conn];
@@ -674,7 +675,7 @@ impl World {
         let len = (from.next.0 / WRITE_BYTES) as usize;
         if theirs.history.len() == len && !theirs.history.is_prefix_of(&ours.history) {
             let text = format!(
-                "{} lets {} go on at {len}, which has another history (rule 9)",
+                "{} lets {} resume at {len} with a divergent history (rule 9)",
                 self.name(master),
                 self.name(replica)
             );
@@ -695,7 +696,7 @@ impl World {
         }
     }
 
-    /// Sends every replica what the log has more.
+    /// Sends new writes to every replica.
     pub(super) fn pump(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
         let len = plane.history.len();
@@ -748,7 +749,7 @@ impl World {
         self.pump(proc);
     }
 
-    /// The links of a master, by replica (for directed stories).
+    /// Closes a master's links to one replica (for scenarios).
     pub(crate) fn close_link_to(&mut self, master: Proc, replica: Proc) {
         let sessions = self.procs[master].plane.sessions.iter();
         let conns: Vec<ConnId> = sessions

@@ -1,4 +1,4 @@
-//! What a sentinel's shell does with its machine's effects.
+//! Executes the effects of a sentinel's state machine.
 
 use slotward_failover::{
     Reached, SentinelConfig, SentinelEffect, SentinelEvent, SentinelId, SentinelMachine,
@@ -42,7 +42,7 @@ impl World {
                 self.say(|world| format!("{} revokes {revoked:?}", world.name(proc)));
                 self.persist(proc, id, Kept::Revoked(revoked));
             }
-            // They are for people.
+            // These are used only for reporting.
             SentinelEffect::Remember(_) | SentinelEffect::Note(_) => {}
             SentinelEffect::ToNode(node, message) => {
                 let to = self.proc_of(node);
@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    /// Whether the sentinel is done with every epoch that it has revoked.
+    /// Whether the sentinel's topology is current and every epoch it revoked is superseded.
     pub(super) fn is_calm(&self, sentinel: Proc) -> bool {
         let topology = self.topology();
         self.sentinel_machine(sentinel).is_some_and(|machine| {
@@ -89,7 +89,7 @@ impl World {
             .all(|(id, revoked)| topology.shards.get(id).is_none_or(|s| s.epoch > *revoked))
     }
 
-    /// Says this to a sentinel, as a client or an operator would.
+    /// Sends an event to a sentinel, as a client or operator would.
     pub fn tell_sentinel(&mut self, sentinel: Proc, event: SentinelEvent) {
         self.step_sentinel(sentinel, event);
     }

@@ -1,4 +1,4 @@
-//! What observers and stories ask of a world, and how it is told.
+//! Queries for checkers and scenarios, and trace formatting.
 
 use slotward_failover::{Entry, NodeEvent, PeerMessage, SentinelEvent, ToNode, ToSentinel};
 use slotward_types::Epoch;
@@ -28,12 +28,12 @@ impl World {
         self.procs[proc].plane.history.includes(mark)
     }
 
-    /// The present run of the node.
+    /// The node's current incarnation.
     pub(crate) fn run_of(&self, node: Proc) -> slotward_topology::Member {
         self.member(node)
     }
 
-    /// Who is appointed as the shard's master.
+    /// The shard's master according to the topology.
     pub(crate) fn appointed(&self, shard: usize) -> Proc {
         let shard = self.topology().shard_named(&World::group_name(shard)).expect("it has formed");
         self.proc_of(shard.master.node)
@@ -46,17 +46,17 @@ impl World {
         shard.is_some_and(|shard| shard.in_sync.members.contains(&self.member(node)))
     }
 
-    /// Whether it follows its master, link and all.
+    /// Whether its replication link is up.
     pub(crate) fn is_linked(&self, node: Proc) -> bool {
         self.procs[node].plane.is_linked()
     }
 
-    /// Whether a full synchronisation of it is under way.
+    /// Whether it is in a full sync.
     pub(crate) fn is_syncing(&self, node: Proc) -> bool {
         self.procs[node].plane.is_syncing()
     }
 
-    /// How many writes the node has.
+    /// Number of writes that the node has.
     pub(crate) fn data_len(&self, proc: Proc) -> usize {
         self.procs[proc].plane.history.len()
     }
@@ -66,8 +66,8 @@ impl World {
         self.shard_nodes(shard).find(|&node| self.usable(node) && self.holds_lease(node))
     }
 
-    /// Every shard has one master which the others follow with its data and may succeed, and nothing
-    /// that was promised or revoked is left over (rule 7).
+    /// Whether every shard has one master with all replicas in sync, and no promise or revocation
+    /// is outstanding (rule 7).
     pub fn has_converged(&self) -> bool {
         (0..self.shard_count()).all(|shard| self.shard_converged(shard))
             && self.sentinels().all(|sentinel| self.is_calm(sentinel))
@@ -91,14 +91,15 @@ impl World {
             && self.shard_nodes(index).filter(|&node| node != master).all(follows)
     }
 
-    /// Runs until everything has come together, at most so many milliseconds.
+    /// Runs until the cluster converges, for at most `ms` milliseconds.
     pub fn converges_within(&mut self, ms: u64) -> bool {
         let until = self.now + ms * MS;
         while self.now < until && self.watch.violation.is_none() {
             if self.has_converged() {
                 return true;
             }
-            // Who was told to stop before may only do so now; its supervisor starts it again.
+            // A node may exit only now from an earlier stop request. Restart it, as its supervisor
+            // would.
             for proc in self.procs().filter(|&proc| !self.alive(proc)).collect::<Vec<_>>() {
                 self.start(proc);
             }
@@ -107,12 +108,12 @@ impl World {
         self.has_converged()
     }
 
-    /// The first broken promise.
+    /// The first invariant violation.
     pub fn violation(&self) -> Option<&str> {
         self.watch.violation.as_deref()
     }
 
-    /// How things stand, for the message of a run that never comes together.
+    /// Dumps the state, for failure messages.
     pub fn picture(&self) -> String {
         let mut text = format!("leader {}\n", self.name(self.group.leader));
         for shard in self.topology().shards.values() {
@@ -132,13 +133,13 @@ impl World {
             let state = match &process.machine {
                 None => "is down".to_owned(),
                 Some(Machine::Sentinel(machine)) => format!(
-                    "topology {} revoked {:?} calm {}",
+                    "topology {} revoked {:?} settled {}",
                     machine.topology().version,
                     process.disk.revoked,
                     self.is_calm(proc)
                 ),
                 Some(Machine::Node(machine)) => format!(
-                    "run {} {:?} in {} lease {} kept {:?} linked {} {} writes, {} streams",
+                    "run {} {:?} in {} lease {} persisted {:?} linked {} {} writes, {} streams",
                     process.disk.incarnation,
                     machine.role(),
                     machine.epoch(),
@@ -168,7 +169,7 @@ impl World {
             Entry::SetInSync { shard, epoch, version, by, members } => {
                 let names: Vec<String> = members.iter().map(|m| self.run_name(*m)).collect();
                 format!(
-                    "{} sets who may succeed in shard {shard}, epoch {epoch}, version {version}: {}",
+                    "{} sets the in-sync set of shard {shard}, epoch {epoch}, version {version}: {}",
                     self.run_name(*by),
                     names.join(" ")
                 )
@@ -187,7 +188,7 @@ impl World {
                 format!("'follow {} in epoch {epoch}'", self.run_name(*master))
             }
             Order::BecomeMaster { epoch } => format!("'become master in epoch {epoch}'"),
-            Order::Detach => "'be in no shard'".to_owned(),
+            Order::Detach => "'detach'".to_owned(),
             Order::Halt(_) => "'halt'".to_owned(),
         }
     }
@@ -196,9 +197,9 @@ impl World {
         let me = self.name(proc);
         match event {
             Event::Elected => format!("{me} learns that {} leads", self.name(self.group.leader)),
-            Event::Written(_) => format!("{me} has it on disk"),
+            Event::Written(_) => format!("{me} completes a disk write"),
             Event::ToSentinel(_, ToSentinel::Prepared(p)) => format!(
-                "{me} hears: {} has promised epoch {}, is at {} of epoch {}{}",
+                "{me} receives: {} has promised epoch {}, is at {} of epoch {}{}",
                 self.run_name(p.from),
                 p.epoch,
                 p.history.offset,
@@ -215,13 +216,13 @@ impl World {
                 )
             }
             Event::Sentinel(SentinelEvent::FromPeer(from, PeerMessage::Vote(vote))) => format!(
-                "{me} hears: s{} has revoked epoch {} of shard {}, {} ms left{}{}",
+                "{me} receives: s{} has revoked epoch {} of shard {}, {} ms left{}{}",
                 from.0 + 1,
                 vote.epoch,
                 vote.shard,
                 vote.ack_left.0,
                 if vote.gone { ", the master is gone" } else { "" },
-                if vote.hears { ", it hears the master" } else { "" },
+                if vote.hears { ", the master is reachable" } else { "" },
             ),
             Event::Node(NodeEvent::LinkDown { closed }) => {
                 format!("{me} loses its link{}", if *closed { ": closed" } else { "" })

@@ -1,4 +1,4 @@
-//! Cuts one shard's log into pieces, and resumes it after a failover.
+//! Splits one shard's log into segments, and resumes it after a failover.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,12 +18,14 @@ use crate::backup::manifest::{Stretch, shard_file};
 use crate::backup::ownership::Claim;
 use crate::backup::shard::Copier;
 
-/// A log has a mark every second.
+/// A live log carries a time mark every second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long all masters may answer without having the history, while a failover spreads.
+/// Grace period for a failover to propagate while all masters are reachable but none has the
+/// history.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// A larger piece streams to the store, and cannot wait out an outage.
+/// Maximum size of a buffered segment. A larger one is streamed to the store and cannot survive an
+/// outage.
 const PIECE_BYTES_MAX: usize = 32 << 20;
 
 pub(in crate::backup) struct Follower<'a> {
@@ -70,7 +72,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Runs until the chain ends. `ahead` is what has been received already.
+    /// Runs until the chain ends. `ahead` holds bytes already received.
     pub(in crate::backup) fn run(mut self, ahead: Vec<u8>) {
         if let Err(error) = self.follow(ahead) {
             self.cutter.queue.end_at(self.cutter.closed, Some(error));
@@ -130,7 +132,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// `None` if all masters answer, and none has what was received.
+    /// Returns `None` if all masters reply but none has the history received so far.
     fn resume(&self) -> anyhow::Result<Option<(NodeStream, Granted)>> {
         let Copier { access, given_up, .. } = self.cutter.copier;
         let continues = |address: &str| {
@@ -166,7 +168,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// The piece that is being filled.
+/// Builds the current segment.
 struct Cutter<'a> {
     copier: &'a Copier<'a>,
     queue: &'a Queue,
@@ -175,7 +177,7 @@ struct Cutter<'a> {
     claim: Option<Claim>,
     /// The last second that the log has marked.
     second: i64,
-    /// The second at which the piece before ends.
+    /// The second at which the previous segment ends.
     closed: i64,
     number: u32,
     stretch: Stretch,
@@ -204,7 +206,7 @@ impl Cutter<'_> {
             self.second = self.second.max(second);
             self.queue.state.lock().claiming[self.copier.index] = Some(self.claim.is_some());
         }
-        // The clock may have passed several ends at once.
+        // The clock may have crossed several segment boundaries at once.
         while self.second >= self.next_end() {
             self.close(self.next_end())?;
         }
@@ -215,7 +217,7 @@ impl Cutter<'_> {
         self.queue.first + i64::from(self.number - 1) * self.queue.period
     }
 
-    /// Whether it removes keys that another shard has now. That is no loss.
+    /// Whether `unit` deletes keys that another shard now owns, which is not data loss.
     fn is_of_moved_slot(&self, unit: &Unit<'_>) -> bool {
         let removal = unit.commands().next().filter(|(_, args)| args.get(0) == Some(b"UNLINK"));
         let key = removal.and_then(|(_, args)| args.get(1));

@@ -1,4 +1,4 @@
-//! `backup --follow`: the shards' logs become increments.
+//! `backup --follow`: turns the shards' logs into increments.
 //!
 //! ```text
 //! a follower for each shard ── pieces of its log ──►┐
@@ -26,7 +26,7 @@ pub(super) use follower::Follower;
 pub(super) use monitor::{Monitor, request_marks};
 pub(super) use uploader::Uploader;
 
-/// How much waits in memory for a store that is down.
+/// Maximum number of bytes buffered in memory while the store is down.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
 
 /// A shard's part of an increment.
@@ -43,7 +43,7 @@ impl Piece {
     }
 }
 
-/// What the threads share.
+/// State shared by the threads.
 pub(super) struct Queue {
     /// The first increment ends at this second.
     first: i64,

@@ -1,5 +1,5 @@
-//! Once a second: has the masters mark the time, checks that every shard with data is followed, and looks for
-//! changes of what the logs do not carry.
+//! Once a second: requests time marks from the masters, checks that every shard with data is
+//! followed, and polls for changes to state that the logs do not carry.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,13 +15,14 @@ use crate::backup::pool::Pool;
 use crate::backup::state::State;
 use crate::client::{Client, ClientError};
 
-/// Masters go on marking for a minute. After this long without a request, a second may lack its mark.
+/// Masters emit marks for a minute after a request. After this long without one, a mark may be
+/// missing.
 const MARKS_TIMEOUT: Duration = Duration::from_secs(50);
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// State is read this long before a second begins, so that a restore to that second has it.
 const STATE_LEAD_MS: i64 = 100;
 
-/// Has a master mark the seconds in its log. Returns its current second.
+/// Requests per-second time marks in a master's log. Returns the master's current second.
 pub(in crate::backup) fn request_marks(client: &mut Client) -> Result<i64, ClientError> {
     Ok(client.call(&["SLOTWARD", "TIMES", "60"])?.as_integer().unwrap_or_default())
 }
@@ -119,7 +120,7 @@ impl<'a> Monitor<'a> {
         Ok(second)
     }
 
-    /// Returns the second of a followed master.
+    /// Returns the master's current second, or `None` if it is not followed.
     fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<Option<i64>> {
         let info =
             self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;

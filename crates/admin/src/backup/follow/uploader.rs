@@ -1,4 +1,4 @@
-//! Writes increments to the store, and waits out its outages.
+//! Writes increments to the store, retrying through outages.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,9 +17,9 @@ use crate::stop;
 
 const POLL: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(2);
-/// How long shards may take to reach the chain's last second.
+/// Timeout for the shards to reach the chain's last second.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to repeat a warning.
+/// Interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(in crate::backup) struct Uploader<'a> {
@@ -27,7 +27,7 @@ pub(in crate::backup) struct Uploader<'a> {
     queue: &'a Queue,
     pool: Pool<'a>,
     head: Head,
-    /// The second that the store has reached.
+    /// The second up to which increments have been uploaded.
     until: i64,
 }
 
@@ -42,7 +42,7 @@ impl<'a> Uploader<'a> {
         Uploader { archive, queue, pool, head, until: manifest.first_second() - 1 }
     }
 
-    /// Runs until the chain ends. Returns `Ok` if that was asked for and nothing is missing.
+    /// Runs until the chain ends. Returns `Ok` if the stop was requested and nothing is missing.
     pub(in crate::backup) fn run(mut self) -> anyhow::Result<()> {
         let mut progressed = Instant::now();
         while self.until < self.queue.last() {
@@ -58,7 +58,7 @@ impl<'a> Uploader<'a> {
             } else {
                 ensure!(
                     progressed.elapsed() < END_TIMEOUT,
-                    "a shard does not come to an end: the last seconds are missing"
+                    "timed out waiting for a shard's log: the last seconds are missing"
                 );
                 thread::sleep(POLL);
             }
@@ -67,7 +67,7 @@ impl<'a> Uploader<'a> {
         self.queue.state.lock().failure.take().map_or(Ok(()), Err)
     }
 
-    /// The pieces of the next increment, once all shards have theirs and its end is verified.
+    /// Returns the next increment's segments, once every shard has one and its end is verified.
     fn next(&self) -> Option<(i64, Vec<Piece>)> {
         let mut state = self.queue.state.lock();
         let until = state
@@ -130,7 +130,8 @@ impl<'a> Uploader<'a> {
         Ok(changes)
     }
 
-    /// Tells the nodes, unless another increment waits: a node that is down must not slow the uploads.
+    /// Notifies the nodes, unless another increment is pending: a node that is down must not slow
+    /// the uploads.
     fn announce(&mut self) {
         let state = self.queue.state.lock();
         if state.pieces[0].is_empty() || self.until >= state.last {
@@ -146,7 +147,7 @@ impl<'a> Uploader<'a> {
         let _older = self.archive.write_json(HEAD, &self.head);
     }
 
-    /// Repeats a write until it succeeds, or until the process is to end.
+    /// Retries a write until it succeeds or shutdown is requested.
     fn retry<T>(mut write: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let mut warn_at = Instant::now();
         loop {
@@ -165,7 +166,7 @@ impl<'a> Uploader<'a> {
     }
 }
 
-/// Uploads the logs that are not in the store yet, all at the same time.
+/// Concurrently uploads the logs that are not in the store yet.
 fn upload_logs(archive: Archive<'_>, number: u32, pieces: &mut [Piece]) -> anyhow::Result<()> {
     let upload = move |index: usize, piece: &mut Piece| {
         piece.stretch.log =

@@ -16,7 +16,7 @@ use crate::backup::{report, warn};
 use crate::client::{Client, ClientError};
 use crate::{on_disk, stop};
 
-/// A node is sent so much before its replies are awaited.
+/// Maximum number of pipelined bytes per node before waiting for replies.
 const AHEAD_BYTES: usize = 4 << 20;
 const SEND_BYTES: usize = 256 << 10;
 /// A large value may take long.
@@ -38,10 +38,10 @@ pub(super) struct Master {
     pub(super) dialect: Dialect,
     /// `INFO` before the restore.
     pub(super) info: String,
-    /// The database that the connection is in.
+    /// The connection's selected database.
     db: u16,
     outgoing: Vec<u8>,
-    /// Sizes of the commands whose replies have not come.
+    /// Sizes of the commands awaiting a reply.
     unanswered: VecDeque<usize>,
     bytes_unanswered: usize,
 }
@@ -75,7 +75,7 @@ impl<'a> Cluster<'a> {
         self.owners[usize::from(slot_of(key).get())]
     }
 
-    /// Writes everything, and waits until it is on disk. Returns the result's text.
+    /// Writes everything and waits until it is on disk. Returns a summary.
     pub(super) fn fill(
         &mut self,
         dataset: &Dataset,
@@ -84,13 +84,13 @@ impl<'a> Cluster<'a> {
         options: &Options,
     ) -> anyhow::Result<String> {
         scratch.keep();
-        // What may still be refused comes before the keys are dropped.
+        // Run the steps that may still be rejected before dropping any keys.
         self.set_settings(&definitions.settings).context("the settings cannot be restored")?;
         self.set_users(&definitions.users).context("the users cannot be restored")?;
         for Master { client, .. } in
             self.masters.iter_mut().filter(|_| !definitions.function_dump.is_empty())
         {
-            // A full node refuses them, and gets them after the flush.
+            // A node at `maxmemory` rejects the functions; they are retried after the flush.
             set_functions(client, definitions).or_else(|error| {
                 if error.to_string().contains("OOM") { Ok(()) } else { Err(error) }
             })?;
@@ -189,7 +189,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// With sentinels, the first node tells the others.
+    /// Restores the users. With sentinels, the first node propagates them to the others.
     fn set_users(&self, users: &[Words]) -> anyhow::Result<()> {
         for node in if users.is_empty() { Vec::new() } else { self.access.seen_nodes()? } {
             let mut client = self.access.connect(&node)?;
@@ -203,7 +203,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Runs a command that the sentinels may have to agree to.
+/// Runs a command that may need a sentinel quorum, retrying transient errors.
 fn agreed(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let may_pass = |text: &str| {
@@ -313,7 +313,8 @@ impl Master {
         if self.outgoing.len() >= SEND_BYTES { self.flush(AHEAD_BYTES) } else { Ok(()) }
     }
 
-    /// Sends what waits, and reads replies until no more than so many bytes are unanswered.
+    /// Sends the buffered commands, then reads replies until at most `bytes_left` bytes are in
+    /// flight.
     fn flush(&mut self, bytes_left: usize) -> anyhow::Result<()> {
         self.client.send(&self.outgoing)?;
         self.outgoing.clear();

@@ -1,4 +1,4 @@
-//! The keys at the time of the restore, as local snapshots.
+//! The data set at the restore point, as local snapshots.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ impl Dataset {
         Ok(Dataset { parts, unserved: Cell::new(0) })
     }
 
-    /// The indexes and dictionaries. Every shard has the same.
+    /// Returns the indexes and dictionaries, which are identical on every shard.
     pub(super) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
         self.parts
             .first()
@@ -113,7 +113,8 @@ pub(super) fn read_snapshot(
     let (mut db, mut modules) = (0, Vec::new());
     loop {
         stop::check()?;
-        // No wildcard: whatever a snapshot can hold is restored, or is refused here.
+        // No wildcard arm: everything a snapshot can contain must be either restored or rejected
+        // here.
         match reader.next_event().context("a data set cannot be restored")? {
             Event::Select(number) => db = u16::try_from(number)?,
             Event::Entry(entry) => visit(db, entry)?,
@@ -131,7 +132,8 @@ pub(super) fn read_snapshot(
     }
 }
 
-/// Makes a part's snapshot in this folder. A backup's files are those of an append-only log, so a node can load them.
+/// Builds a slot source's snapshot in `folder`. Backup files have the AOF format, so a node can
+/// load them.
 fn replay(plan: &Plan<'_>, part: &Part, folder: &Path) -> anyhow::Result<PathBuf> {
     let (shard, logs, log_folder) =
         (&plan.manifest.shards[part.shard], plan.logs(part), folder.join("appendonlydir"));
@@ -173,7 +175,8 @@ fn replay(plan: &Plan<'_>, part: &Part, folder: &Path) -> anyhow::Result<PathBuf
     Engine::start(folder)?.save()
 }
 
-/// Names the scratch folder in its errors, which would otherwise look like the store's.
+/// A file whose errors mention the scratch directory, so that they are not mistaken for store
+/// errors.
 struct ScratchFile(File);
 
 impl Write for ScratchFile {
@@ -197,7 +200,7 @@ fn copy_log(source: &mut impl Read, extent: Extent, out: &mut impl Write) -> any
         (StreamParser::new(ReplOffset(0), 0, STREAM_LIMITS), vec![0; BUFFER_BYTES]);
     loop {
         let read = source.read(&mut buffer)?;
-        ensure!(read > 0, "it does not mark that second");
+        ensure!(read > 0, "the log has no time mark for that second");
         parser.feed(&buffer[..read]);
         while let Some(unit) = parser.next_unit()? {
             if unit.second >= Some(second) {

@@ -1,4 +1,4 @@
-//! The functions, indexes, users and settings that a restore brings back, and what it leaves out.
+//! The functions, indexes, users and settings to restore, and the list of omissions.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,21 @@ use crate::backup::state::{Kind, Words};
 
 #[derive(Default)]
 pub(in crate::backup) struct Definitions {
-    /// As `FUNCTION DUMP` returns them, and as texts.
+    /// The functions in `FUNCTION DUMP` format. `libraries` has their source.
     pub(super) function_dump: Vec<u8>,
     pub(super) libraries: Vec<Vec<u8>>,
-    /// As commands, and as a snapshot holds them.
+    /// The indexes as commands. `module_data` has them in snapshot form.
     pub(super) indexes: Vec<Words>,
     pub(super) module_data: Vec<ModuleData>,
     pub(super) users: Vec<Words>,
     pub(super) settings: Vec<Words>,
-    /// What is not restored, with the reason.
+    /// Items that are not restored, each with the reason.
     pub(super) omitted: Vec<String>,
     are_indexes_in_snapshot: bool,
 }
 
 impl Definitions {
-    /// Reads each kind for which `omits` has no reason to leave it out.
+    /// Reads every kind for which `omits` returns `None`.
     pub(in crate::backup) fn read(
         plan: &Plan<'_>,
         omits: impl Fn(Kind) -> Option<&'static str>,
@@ -64,7 +64,7 @@ impl Definitions {
         match kind {
             Kind::Functions => {
                 self.libraries = restore_functions(&content, ReadLimits::default())?;
-                // In a version that every server reads.
+                // Dump in an RDB version that every server can read.
                 self.function_dump =
                     slotward_rdb::dump_functions(self.libraries.iter().map(Vec::as_slice), true);
             }
@@ -80,7 +80,8 @@ impl Definitions {
         Ok(())
     }
 
-    /// Adds the indexes of the snapshots if they have no file, and has a node accept all definitions.
+    /// Takes the indexes from the snapshots if they have no file of their own, then validates all
+    /// definitions on a temporary node.
     pub(in crate::backup) fn verify(
         &mut self,
         dataset: &Dataset,
@@ -112,7 +113,7 @@ impl Definitions {
                 .with_context(|| format!("index {} is invalid", words[1].escape_ascii()))?;
         }
         for mut words in self.users.clone() {
-            // Under another name, so that this connection keeps its rights.
+            // Use another name so that this connection keeps its permissions.
             let name = std::mem::replace(&mut words[2], b"trial".to_vec());
             engine
                 .client
@@ -123,7 +124,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// The lines of the result.
+    /// Returns the summary lines to print.
     pub(super) fn summary(&self, is_restored: bool) -> Vec<String> {
         let count = |name: &[u8]| self.indexes.iter().filter(|words| words[0] == name).count();
         let counts = [
@@ -139,7 +140,8 @@ impl Definitions {
     }
 }
 
-/// One command for each group of synonyms, and none for empty dictionaries or for aliases that an index hides.
+/// Merges each synonym group into one command, and drops empty dictionaries and aliases shadowed by
+/// an index.
 fn condensed(commands: &[Words]) -> Vec<Words> {
     const OPTION: &[u8] = b"SKIPINITIALSCAN";
     let is_index =

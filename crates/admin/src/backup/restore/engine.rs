@@ -42,10 +42,10 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Returns when the node has loaded the append-only log in this folder, if there is one.
+    /// Starts the node and waits until it has loaded the AOF in `folder`, if any.
     pub(super) fn start(folder: &Path) -> anyhow::Result<Engine> {
         let output = File::create(folder.join("log"))?;
-        // Variables with settings are meant for the nodes of this host.
+        // `SLOTWARD_*` variables are meant for this host's real nodes.
         let environment = std::env::vars_os()
             .filter(|(name, _)| !name.to_string_lossy().starts_with("SLOTWARD_"));
         let child = Command::new(std::env::current_exe()?)
@@ -58,8 +58,8 @@ impl Engine {
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn();
-        let mut process = Process(child.context("cannot start a node that loads the backup")?);
-        // The folder's path may be too long for a socket address.
+        let mut process = Process(child.context("cannot start a node to load the backup")?);
+        // The directory's path may be too long for a socket address.
         let handle = File::open(folder)?;
         let socket = format!("/proc/self/fd/{}/socket", handle.as_raw_fd());
         loop {

@@ -1,4 +1,4 @@
-//! A restore into the data folders of nodes that start later.
+//! Offline restore into the data directories of nodes that start later.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ use super::{Dataset, Definitions};
 use crate::backup::warn;
 use crate::cluster::form::share;
 
-/// What a node reads at its start, by default.
+/// Default names of the files that a node loads at startup.
 const SNAPSHOT: &str = "dump.rdb";
 const LOG: &str = "appendonlydir";
 const BUFFER_BYTES: usize = 1 << 20;
@@ -26,10 +26,10 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
     let mut seen = BTreeSet::new();
     for folder in folders {
         let name = folder.display();
-        ensure!(folder.is_dir() || !folder.exists(), "{name} is not a folder");
+        ensure!(folder.is_dir() || !folder.exists(), "{name} is not a directory");
         ensure!(
             seen.insert(fs::canonicalize(folder).or_else(|_| std::path::absolute(folder))?),
-            "{name} is named twice"
+            "{name} is listed twice"
         );
         let lock = fs::File::open(folder).map(|folder| folder.try_lock());
         ensure!(
@@ -45,14 +45,15 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
                 !is_other_log
                     && !file.starts_with("slotward-topology-")
                     && !file.starts_with("slotward-sentinel"),
-                "{name} holds {file}, which would bring older data back: use empty folders for all nodes, or --cluster"
+                "{name} holds {file}, which would bring older data back: use empty directories \
+                 for all nodes, or --cluster"
             );
         }
     }
     Ok(())
 }
 
-/// Writes a snapshot to each folder, for equal shares of the slots. Returns the result's text.
+/// Writes a snapshot to each directory, splitting the slots evenly. Returns a summary.
 pub(super) fn fill(
     folders: &[PathBuf],
     dataset: &Dataset,
@@ -89,7 +90,7 @@ pub(super) fn fill(
             u32::from(last_db) + 1
         ));
     }
-    // All are on disk before the first replaces anything.
+    // Fsync all snapshots before replacing any file.
     for (index, (writer, file)) in snapshots.iter_mut().enumerate() {
         file.write_all(&writer.finish())
             .and_then(|()| file.sync())
@@ -97,7 +98,7 @@ pub(super) fn fill(
     }
     for (index, (_, file)) in snapshots.into_iter().enumerate() {
         file.commit(SNAPSHOT).with_context(cannot_write(index))?;
-        // A node would load the log and ignore the snapshot.
+        // A node would load the AOF and ignore the snapshot.
         let log = folders[index].join(LOG);
         if log.exists() {
             fs::remove_dir_all(&log)

@@ -1,4 +1,4 @@
-//! `slotward restore`: a backup becomes the content of a cluster, of whatever number of shards.
+//! `slotward restore`: loads a backup into a cluster with any number of shards.
 //!
 //! **Invariant:** the target changes only after the whole backup was fetched, replayed, and verified against it.
 
@@ -38,41 +38,41 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "flags of the command line")]
 pub(crate) struct Options {
-    /// Where from: a folder, or s3://BUCKET/PREFIX
+    /// Backup location: a directory, or s3://BUCKET/PREFIX
     store: String,
-    /// The backup's name; without it, the newest that fits
+    /// Backup name; defaults to the newest suitable backup
     #[arg(long)]
     name: Option<String>,
-    /// Restore what had been answered before this second, as 2026-11-21T10:00:00Z (after `backup --follow`); UTC if no
-    /// zone is given
+    /// Restore all writes acknowledged before this second, e.g. 2026-11-21T10:00:00Z (needs
+    /// `backup --follow`); UTC if no zone is given
     #[arg(long, value_name = "TIME", value_parser = moment)]
     to_time: Option<Timestamp>,
-    /// Write snapshots for nodes that are started later, instead of filling a cluster: their data folders, in the
-    /// order in which they get equal shares of the slots
+    /// Write snapshots to these data directories instead of restoring into a running cluster; slots
+    /// are split evenly in the order given
     #[arg(long, value_name = "FOLDER", value_delimiter = ',')]
     folders: Vec<PathBuf>,
-    /// Drop what the cluster or the folders hold
+    /// Delete existing data in the cluster or the directories
     #[arg(long)]
     replace: bool,
-    /// A folder with room for the backup, and one shard more
+    /// Scratch directory with space for the backup plus one shard
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
-    /// Restore the users, except the one that restores and the one that nodes log in as
+    /// Restore the users, except the one running the restore and the one that nodes log in as
     #[arg(long, conflicts_with = "folders")]
     users: bool,
     /// Restore the settings that all nodes share, except secrets
     #[arg(long, conflicts_with = "folders")]
     settings: bool,
-    /// Leave out search indexes, for a target that cannot have them
+    /// Skip search indexes, for a target that does not support them
     #[arg(long)]
     skip_indexes: bool,
     /// Restore up to the first missing or damaged increment
     #[arg(long)]
     accept_gap: bool,
-    /// Go on even if the keys may not fit in maxmemory
+    /// Continue even if the keys may not fit in maxmemory
     #[arg(long)]
     allow_eviction: bool,
-    /// Continue an interrupted restore, with the files that it has left in --scratch
+    /// Resume an interrupted restore from the files it left in --scratch
     #[arg(long)]
     resume: bool,
     /// Verify the backup against the target, and change nothing
@@ -84,7 +84,7 @@ pub(crate) struct Options {
     store_options: StoreOptions,
 }
 
-/// Reads a time. Without a zone it is in UTC, as all times are that these commands print.
+/// Parses a timestamp. Defaults to UTC, like all times that these commands print.
 fn moment(text: &str) -> Result<Timestamp, String> {
     let in_utc = || format!("{text}Z").parse::<Timestamp>();
     text.parse().or_else(|_| in_utc()).map_err(|error: jiff::Error| {
@@ -93,7 +93,7 @@ fn moment(text: &str) -> Result<Timestamp, String> {
 }
 
 impl Options {
-    /// Why this kind is not restored, if it is not.
+    /// Returns the reason to skip this kind, if any.
     fn omits(&self, kind: Kind) -> Option<&'static str> {
         match kind {
             Kind::Functions => None,
@@ -107,7 +107,8 @@ impl Options {
     }
 }
 
-/// Opens the restore's folder. Also returns whether it continues a run that has emptied the target.
+/// Opens the scratch directory. Also returns whether this resumes a run that already emptied the
+/// target.
 fn open_scratch(
     access: &Access,
     plan: &Plan<'_>,
@@ -137,7 +138,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     const UNCHANGED: &str = "nothing was changed";
     ensure!(
         access.is_told() == options.folders.is_empty(),
-        "where to? Either --cluster HOST:PORT names a node of a cluster, or --folders data folders"
+        "specify exactly one target: --cluster HOST:PORT or --folders"
     );
     ensure!(
         options.to_time.is_none_or(|time| time.subsec_nanosecond() == 0),
@@ -149,7 +150,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     let (name, manifest) = plan::choose(store, options)?;
     let archive = Archive { store, name: &name, keys };
     let plan = Plan::read(archive, manifest, options)?;
-    report(&format!("Restoring {name}: all that was answered before {:.3}.", plan.moment()?));
+    report(&format!("Restoring {name}: all writes acknowledged before {:.3}.", plan.moment()?));
     let (mut scratch, has_begun) = open_scratch(access, &plan, options)?;
     let may_hold_keys = options.replace || has_begun;
     match access.is_told() {

@@ -1,4 +1,4 @@
-//! Which backup is restored, and which of its files that takes.
+//! Selects the backup to restore and the files needed from it.
 
 use anyhow::{Context, bail, ensure};
 use jiff::Timestamp;
@@ -16,9 +16,10 @@ use crate::backup::state::Kind;
 use crate::backup::store::Store;
 use crate::backup::warn;
 
-/// The named backup, the one with the latest data, or the last one taken that holds the second.
+/// Selects the named backup, else the newest that covers `--to-time`, else the one with the latest
+/// data.
 pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(String, Manifest)> {
-    const UNKNOWN: &str = "cannot tell which backup is the newest; choose one with --name";
+    const UNKNOWN: &str = "cannot determine which backup is the newest; choose one with --name";
     let keys = &Keys::default();
     let none = || catalog::no_backup(store, &options.store, options.name.as_deref());
     if let Some(name) = &options.name {
@@ -67,11 +68,11 @@ pub(in crate::backup) struct Plan<'a> {
     pub(in crate::backup) archive: Archive<'a>,
     pub(in crate::backup) manifest: Manifest,
     pub(in crate::backup) increments: Vec<Increment>,
-    /// The second to whose beginning the logs are replayed; `None` for the moment of the backup.
+    /// Logs are replayed up to the start of this second; `None` restores the base backup's cut.
     pub(in crate::backup) second: Option<i64>,
 }
 
-/// How much of a log file is replayed.
+/// The portion of a log file to replay.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Extent {
     Bytes(u64),
@@ -106,7 +107,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// What was answered before this time is restored.
+    /// The restore point: writes acknowledged before it are restored.
     pub(in crate::backup) fn moment(&self) -> anyhow::Result<Timestamp> {
         Ok(self.second.map_or(Ok(self.manifest.at), Timestamp::from_second)?)
     }
@@ -122,7 +123,7 @@ impl<'a> Plan<'a> {
             shard.slots.iter().try_for_each(|(first, last)| owned.insert_range(*first, *last))?;
             let later =
                 self.increments.iter().flat_map(|increment| &increment.shards[index].claims);
-            // A log of version 0.2 does not say when an import begins.
+            // Version 0.2 logs do not record the start of an import.
             let is_unknown =
                 self.manifest.is_cluster && self.second.is_some() && later.clone().next().is_none();
             let importing = if is_unknown { SlotRanges::full() } else { shard.importing.clone() };
@@ -136,7 +137,7 @@ impl<'a> Plan<'a> {
         Ok(ownership::parts(&claims))
     }
 
-    /// The logs that follow a part's snapshot, in order.
+    /// Returns the logs to replay on a slot source's snapshot, in order.
     pub(super) fn logs(&self, part: &Part) -> Vec<(&FileSeal, Extent)> {
         const ALL: Extent = Extent::Bytes(u64::MAX);
         let mut logs =
@@ -159,7 +160,7 @@ impl<'a> Plan<'a> {
         logs
     }
 
-    /// The last file of this kind before the time of the restore.
+    /// The last file of this kind before the restore point.
     pub(super) fn state_file(&self, kind: Kind) -> Option<&FileSeal> {
         let is_functions = kind == Kind::Functions;
         let changed = self.increments.iter().rev().find_map(|increment| {

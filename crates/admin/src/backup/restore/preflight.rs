@@ -1,4 +1,5 @@
-//! Verifies that a cluster can take a backup: types, databases, sizes, memory and rights. Nothing here changes it.
+//! Read-only checks that a cluster can accept a backup: types, databases, sizes, memory and
+//! permissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +15,21 @@ use super::{Dataset, Definitions, Options};
 use crate::backup::state::{Words, strings};
 use crate::client::{Client, ClientError};
 
-/// What a key takes besides its name and content, in Slotward and in other servers.
+/// Per-key memory overhead in Slotward and in other servers.
 const ENTRY_BYTES: (u64, u64) = (16, 40);
-/// Every server since Redis 7.0 reads the types of RDB up to this number, except those of modules.
+/// Every server since Redis 7.0 reads RDB types up to this number, except module types.
 const LAST_COMMON_TYPE: u8 = 19;
 const MODULE_TYPE: u8 = 7;
 /// A probe of this size fits in a connection's usual buffer.
 const PROBE_BYTES: usize = 16 << 10;
-/// Errors that a command gets whatever its arguments are.
+/// Errors that do not depend on a command's arguments.
 const REFUSALS: [&str; 6] =
     ["NOPERM", "ERR unknown", "READONLY", "NOREPLICAS", "MISCONF", "CLUSTERDOWN"];
 
 /// A key and its payload.
 type Sample = (Vec<u8>, Vec<u8>);
 
-/// What one master is to get.
+/// Statistics of the keys destined for one master.
 #[derive(Default)]
 struct Share {
     keys: u64,
@@ -112,14 +113,15 @@ pub(super) fn check(
     }
     let rules: usize = shares.iter().map(|share| share.distant_rules).sum();
     if cluster.topology.is_cluster && rules > 0 {
-        definitions
-            .omitted
-            .push(format!("{rules} compaction rules (a cluster has none between slots)"));
+        definitions.omitted.push(format!(
+            "{rules} compaction rules (a cluster does not support cross-slot rules)"
+        ));
     }
     Ok(())
 }
 
-/// Leaves out what would lock the restore or the replicas out, and what a cluster cannot have.
+/// Drops definitions that would lock out the restore or the replicas, or that cluster mode does not
+/// support.
 fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Result<()> {
     if !definitions.users.is_empty() {
         let member = strings(&cluster.masters[0].client.call(&["CONFIG", "GET", "masteruser"])?)
@@ -153,7 +155,7 @@ fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Re
         {
             words.drain(at..at + 2);
             definitions.omitted.push(format!(
-                "TEMPORARY of index {} (a cluster has no such indexes)",
+                "TEMPORARY of index {} (not supported in a cluster)",
                 words[1].escape_ascii()
             ));
         }
@@ -216,14 +218,15 @@ fn check_key(client: &mut Client, key: &[u8]) -> anyhow::Result<()> {
         .with_context(|| format!("cannot restore the key {}", key.escape_ascii()))
 }
 
-/// A name that this master serves. `prefix` is empty, or a key of its own.
+/// Returns an unused key served by this master. `prefix` is empty or one of its keys.
 fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
     let mut names = (0..u32::MAX)
         .map(|number| [prefix, format!("\0restore probe {number}").as_bytes()].concat());
     names.find(|name| cluster.owner(name) == index).unwrap_or_default()
 }
 
-/// A server parses a value that has expired, and does not store it.
+/// Probes type support by restoring already expired values, which a server parses but does not
+/// store.
 fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow::Result<()> {
     if let Some(key) = &share.nan_rule {
         let info = &cluster.masters[index].info;
@@ -291,7 +294,7 @@ fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads a size such as `28mb`, as a node does.
+/// Parses a size such as `28mb` the way a node does.
 fn size(text: &[u8]) -> Option<u64> {
     let mut config = slotward_config::Config::new();
     let mut shared = slotward_config::SharedSettings::parse("");

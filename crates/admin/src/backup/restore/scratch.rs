@@ -1,4 +1,4 @@
-//! The private folder in which a restore works. It holds decrypted data.
+//! A restore's private working directory. It holds decrypted data.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 const PREFIX: &str = "slotward-restore-";
-/// Exists once the target holds only what this restore has written.
+/// Marker file, created once the target holds only data written by this restore.
 const BEGUN: &str = "begun";
 
 pub(in crate::backup) struct Scratch {
     path: PathBuf,
-    /// Whether it stays after an error, for `--resume`.
+    /// Whether to keep the directory after an error, for `--resume`.
     is_kept: bool,
     resumes: bool,
     has_begun: bool,
@@ -21,7 +21,7 @@ pub(in crate::backup) struct Scratch {
 }
 
 impl Scratch {
-    /// A folder for this process alone.
+    /// Creates a directory private to this process.
     pub(in crate::backup) fn temporary(parent: Option<&Path>) -> anyhow::Result<Scratch> {
         Scratch::open(
             parent,
@@ -30,14 +30,16 @@ impl Scratch {
         )
     }
 
-    /// The folder of the restore with this id.
+    /// Opens the directory of the restore with this ID.
     pub(super) fn open(parent: Option<&Path>, id: &str, resumes: bool) -> anyhow::Result<Scratch> {
         let parent = std::path::absolute(parent.map_or_else(std::env::temp_dir, Path::to_owned))?;
         let path = parent.join(format!("{PREFIX}{id}"));
         match fs::create_dir_all(&parent).and_then(|()| DirBuilder::new().mode(0o700).create(&path))
         {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.exists() => {}
-            made => made.with_context(|| format!("cannot make {} (--scratch)", path.display()))?,
+            made => {
+                made.with_context(|| format!("cannot create {} (--scratch)", path.display()))?
+            }
         }
         let found = fs::symlink_metadata(&path)?;
         ensure!(
@@ -64,15 +66,15 @@ impl Scratch {
         &self.path
     }
 
-    /// An empty folder for an engine.
+    /// Creates an empty directory for an engine.
     pub(super) fn work_folder(&self) -> anyhow::Result<PathBuf> {
         let folder = self.path.join("work");
         let _missing = fs::remove_dir_all(&folder);
-        fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         Ok(folder)
     }
 
-    /// Whether an earlier run has left this file, and it is to be used.
+    /// Whether this file was left by an earlier run and should be reused.
     pub(super) fn has_kept(&self, file: &Path) -> bool {
         self.resumes && file.exists()
     }
@@ -97,7 +99,7 @@ impl Scratch {
         })
     }
 
-    /// Marks this as the folder that [`Scratch::find_begun`] has returned.
+    /// Marks this as the directory returned by [`Scratch::find_begun`].
     pub(super) fn continued(mut self) -> Scratch {
         self.has_begun = true;
         self

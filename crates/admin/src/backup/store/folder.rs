@@ -1,4 +1,4 @@
-//! A folder of the file system as a store.
+//! A store backed by a local directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -11,10 +11,10 @@ use slotward_system::{Folder, sync_folder};
 
 use super::{Kept, Store, Upload};
 
-/// What a file is called until it is whole. No backup's file is called so.
+/// Suffix of a file until it is complete. No finished backup file has it.
 pub(in crate::backup) const UNFINISHED: &str = ".unfinished";
 
-/// A folder, with a folder for each backup.
+/// A directory with one subdirectory per backup.
 pub(super) struct FolderStore(PathBuf);
 
 impl FolderStore {
@@ -50,7 +50,7 @@ impl Upload for FolderUpload {
     }
 }
 
-/// Makes a folder and those above it, durably.
+/// Durably creates a directory and its parents.
 fn make_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() || path == Path::new("") {
         return Ok(());
@@ -68,7 +68,7 @@ impl Store for FolderStore {
     fn create(&self, name: &str, _bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>> {
         let path = self.0.join(name);
         let text = || format!("cannot write {}", path.display());
-        let folder = path.parent().expect("the store is a folder above it");
+        let folder = path.parent().expect("the path is inside the store");
         make_folder(folder).with_context(text)?;
         let name = path.file_name().and_then(|name| name.to_str()).with_context(text)?.to_owned();
         let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
@@ -136,7 +136,7 @@ impl Store for FolderStore {
             }
             _ => {}
         }
-        // The backup's folder goes with its last file.
+        // Remove the backup's directory along with its last file.
         let _is_in_use = path.parent().map(fs::remove_dir);
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! Where backups are kept: a folder, or a bucket of a store that speaks S3.
+//! Backup storage: a directory or an S3-compatible bucket.
 //!
-//! A file appears under its name when it is whole, not before; one that is given up leaves nothing.
+//! Files appear atomically once complete; an aborted upload leaves nothing behind.
 
 mod folder;
 mod s3;
@@ -15,57 +15,58 @@ use folder::FolderStore;
 pub(super) use folder::UNFINISHED;
 use s3::S3Store;
 
-/// How an S3 store is reached; keys, and what is not told here, come from where other tools have them.
+/// S3 connection options. Credentials and unset options come from the standard AWS variables and
+/// files.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct StoreOptions {
-    /// Where the S3 store is, if it is not Amazon's: http(s)://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3,
+    /// Endpoint of a non-AWS S3 store: http(s)://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3,
     /// AWS_ENDPOINT_URL, or the profile]
     #[arg(long, value_name = "URL", help_heading = "S3")]
     s3_endpoint: Option<String>,
     /// The region of the bucket [env: AWS_REGION, AWS_DEFAULT_REGION, or the profile]
     #[arg(long, value_name = "NAME", help_heading = "S3")]
     s3_region: Option<String>,
-    /// Get credentials from a metadata service; without this option, none is asked
+    /// Get credentials from a metadata service; none is queried without this option
     #[arg(long, value_name = "SOURCE", help_heading = "S3")]
     s3_credentials: Option<s3::MetadataService>,
 }
 
-/// A place for files. Their names have folders in them, with `/`.
+/// A file store. Names are `/`-separated paths.
 pub(super) trait Store: Send + Sync {
-    /// Begins a file that may become so long; 0 if nobody knows.
+    /// Starts an upload. `bytes_expected` is an upper size estimate, or 0 if unknown.
     fn create(&self, name: &str, bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>>;
 
-    /// Reads a file from this byte on; `None` if there is no such file.
+    /// Opens a file at byte offset `from`. Returns `None` if it does not exist.
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>>;
 
-    /// All files whose names begin so, sorted.
+    /// Lists all files with this prefix, sorted by name.
     fn list(&self, prefix: &str) -> anyhow::Result<Vec<Kept>>;
 
-    /// Removes a file, if it is there.
+    /// Removes a file if it exists.
     fn remove(&self, name: &str) -> anyhow::Result<()>;
 }
 
-/// A file that is being written. Dropped before [`Upload::finish`], it is gone.
+/// A file being written. Dropping it before [`Upload::finish`] discards it.
 pub(super) trait Upload: Write + Send {
-    /// Keeps other accounts of this host from reading it.
+    /// Makes the file unreadable to other users of this host.
     fn make_private(&self) {}
 
-    /// Makes it durable and gives it its name.
+    /// Makes the file durable and visible under its final name.
     fn finish(self: Box<Self>) -> anyhow::Result<()>;
 }
 
 /// A file in a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Kept {
-    /// Its name.
+    /// Path within the store.
     pub(super) name: String,
-    /// How long it is.
+    /// File size.
     pub(super) bytes: u64,
-    /// How long ago it was written, if the store tells.
+    /// Time since the last modification, if the store reports it.
     pub(super) age: Option<Duration>,
 }
 
-/// The store that this names: a folder, or `s3://BUCKET/PREFIX`.
+/// Opens the store at `location`: a directory or `s3://BUCKET/PREFIX`.
 pub(super) fn open(place: &str, options: &StoreOptions) -> anyhow::Result<Box<dyn Store>> {
     match place.strip_prefix("s3://") {
         Some(rest) => {
@@ -74,7 +75,7 @@ pub(super) fn open(place: &str, options: &StoreOptions) -> anyhow::Result<Box<dy
             Ok(Box::new(store.with_context(|| format!("cannot use {place}"))?))
         }
         None if place.contains("://") || place.starts_with("s3:") => {
-            anyhow::bail!("{place} is neither a folder nor s3://BUCKET/PREFIX")
+            anyhow::bail!("{place} is neither a directory nor s3://BUCKET/PREFIX")
         }
         None => Ok(Box::new(FolderStore::new(place))),
     }

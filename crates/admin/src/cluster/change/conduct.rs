@@ -1,5 +1,5 @@
-//! Carrying out what was planned. Each step looks first whether it is done, and asks again while it is not:
-//! failovers on the way, and a second run after an interrupted one, do no harm.
+//! Executes a plan. Steps are idempotent: each first checks whether it is done and repeats its
+//! request until it is, so failovers and reruns after an interruption are safe.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,24 +20,24 @@ use super::stall::{Stall, running_moves};
 use crate::access::Access;
 use crate::{on_disk, stop};
 
-/// Slots that move together: enough to be fast, few enough to see them go.
+/// Slots per move: enough for throughput, few enough to show progress.
 const SLOTS_AT_ONCE: usize = 500;
-/// How often is looked whether something has come about.
+/// Interval between completion checks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// After what time it is asked for again.
+/// Interval between repeated requests.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Who waits so long is told for whom.
+/// Delay before showing what a step is waiting for.
 const SAY_AFTER: Duration = Duration::from_secs(3);
-/// How long nodes may refuse: a failover may be under way.
+/// Time for which errors are tolerated: a failover may be in progress.
 const REFUSALS: Duration = Duration::from_secs(15);
-/// A restart shows no progress until the node listens: it gets so many stall timeouts.
+/// Stall timeout multiplier for restarts, which show no progress until the node listens.
 const RESTART_STALLS: u32 = 10;
 
-/// What to do when a wait has failed.
+/// The hint printed when a wait fails.
 const ADVICE: &str = "`slotward cluster doctor` says what is wrong. Start the nodes that are down; if a shard stays \
                       without a master, `slotward cluster recover` shows a plan. Then run this command again";
 
-/// How many parts of these steps are reported one by one.
+/// Returns the number of progress units in these steps.
 pub(super) fn parts(steps: &[Step]) -> usize {
     let parts = |step: &Step| match step {
         Step::Move { slots, .. } => numbers(slots).len().div_ceil(SLOTS_AT_ONCE),
@@ -69,24 +69,24 @@ struct Wait<'a> {
     what: String,
     /// The nodes whose work counts as progress.
     nodes: &'a dyn Fn(&[NodeLine]) -> Vec<String>,
-    /// How long there may be no progress.
+    /// Maximum time without progress.
     stall_timeout: Duration,
 }
 
-/// Who carries out steps.
+/// Executes a plan's steps.
 pub(super) struct Conductor<'a> {
-    /// How the cluster is reached.
+    /// Connection options.
     pub(super) access: Access,
-    /// When to give up.
+    /// The overall deadline.
     pub(super) deadline: Instant,
-    /// How long a step may make no progress.
+    /// Maximum time without progress in a step.
     pub(super) stall_timeout: Duration,
-    /// Who is told.
+    /// The progress display.
     pub(super) progress: &'a Progress,
 }
 
 impl Conductor<'_> {
-    /// Does one step, and returns when it is done.
+    /// Executes one step and blocks until it is done.
     pub(super) fn carry_out(&mut self, step: &Step) -> anyhow::Result<()> {
         self.progress.waiting(&step.to_string());
         match step {
@@ -95,7 +95,7 @@ impl Conductor<'_> {
             Step::Move { from, to, slots } => {
                 let moved = self.shift(to, &numbers(slots));
                 if moved.is_err() && stop::is_asked() {
-                    // It would go on without us.
+                    // The move would otherwise continue after this process exits.
                     self.access.connect(from)?.call(&["CLUSTER", "CANCELSLOTMIGRATIONS"])?;
                 }
                 return moved;
@@ -112,7 +112,7 @@ impl Conductor<'_> {
         Wait { what, nodes, stall_timeout: self.stall_timeout }
     }
 
-    /// Asks for something until it holds, the deadline passes, or nothing makes progress.
+    /// Repeats `request` until `is_done` returns true, the deadline passes, or progress stalls.
     fn bring_about(
         &self,
         wait: &Wait<'_>,
@@ -154,7 +154,7 @@ impl Conductor<'_> {
             }
             stall.probe(&self.access, &seen, wait.nodes);
             let why = if Instant::now() >= self.deadline {
-                Some("the time is up (--timeout-s)".to_owned())
+                Some("timed out (--timeout-s)".to_owned())
             } else {
                 let seconds = stall.duration().as_secs();
                 (stall.duration() > wait.stall_timeout)
@@ -170,7 +170,8 @@ impl Conductor<'_> {
         }
     }
 
-    /// The node at this address: a new one may be known by another than the one we were told.
+    /// Finds the node at this address. A new node may announce a different address than the one
+    /// given.
     fn find<'l>(&self, lines: &'l [NodeLine], address: &str) -> anyhow::Result<&'l NodeLine> {
         if let Some(line) = lines.iter().find(|line| line.address == address || line.id == address)
         {
@@ -180,7 +181,7 @@ impl Conductor<'_> {
         lines
             .iter()
             .find(|line| line.id == id)
-            .with_context(|| format!("{address} is not there yet"))
+            .with_context(|| format!("{address} has not joined yet"))
     }
 
     fn meet(&self, node: &str) -> anyhow::Result<()> {
@@ -231,7 +232,7 @@ impl Conductor<'_> {
     }
 
     fn shift_part(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
-        // Whoever is master in its shard now.
+        // The current master of the target's shard.
         let target = |lines: &[NodeLine]| {
             let told = self.find(lines, to)?;
             let master = lines.iter().find(|line| told.master.as_ref() == Some(&line.id));
@@ -268,7 +269,7 @@ impl Conductor<'_> {
             if stop::is_asked() {
                 return error;
             }
-            anyhow!("{error:#}. A move that has begun goes on; CLUSTER CANCELSLOTMIGRATIONS at its source ends it")
+            anyhow!("{error:#}. A running move continues; CLUSTER CANCELSLOTMIGRATIONS at its source cancels it")
         })
     }
 
@@ -294,7 +295,7 @@ impl Conductor<'_> {
         let lines = self.access.nodes()?;
         let gone = self.find(&lines, node)?.id.clone();
         let others = lines.iter().filter(|line| line.id != gone).map(|line| line.address.clone());
-        // Who has left goes on telling what it knew.
+        // A removed node keeps reporting its stale topology.
         self.access = self.access.through(others.collect());
         let holds = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != gone));
         let ask = |_: &[NodeLine]| {
@@ -317,9 +318,9 @@ impl Conductor<'_> {
             .stdin(Stdio::null())
             .stdout(Stdio::from(io::stderr()))
             .spawn()
-            .context("no shell can be run")?;
+            .context("cannot start a shell")?;
         if !wait_until(self.deadline, || !matches!(shell.try_wait(), Ok(None))) {
-            // It may have ended just now.
+            // It may have just exited.
             let _ = shell.kill().and_then(|()| shell.wait());
             bail!(
                 "gave up waiting for the command for {node} (--timeout-s), and killed its shell: {command}. It has \
@@ -338,8 +339,8 @@ impl Conductor<'_> {
         self.settle()
     }
 
-    /// Has the keys that were moved written to disk where they are now: they were on the disk of who had them.
-    /// What does not work there is a warning: the keys are where they belong.
+    /// Persists the moved keys on their new owners, since they were durable on the old ones. A
+    /// failure is only a warning, because the move itself succeeded.
     pub(super) fn keep(&self, steps: &[Step]) -> anyhow::Result<()> {
         let mut moved = BTreeSet::new();
         for step in steps {
@@ -363,7 +364,7 @@ impl Conductor<'_> {
         Ok(())
     }
 
-    /// Waits until every node serves, the replicas with their masters' data.
+    /// Waits until every node is serving and every replica has synced.
     pub(super) fn settle(&self) -> anyhow::Result<()> {
         for line in self.access.nodes()? {
             let serves = || serves(&mut self.access.connect(&line.address)?);
@@ -381,13 +382,12 @@ impl Conductor<'_> {
     }
 }
 
-/// Has a node that is in the cluster no more let go of what it held for it. One that is down cannot be told, and finds out
-/// when it comes back.
+/// Resets a removed node's cluster state. A node that is down finds out when it comes back.
 fn reset(access: &Access, node: &str) {
     let _down = access.connect(node).and_then(|mut node| node.call(&["CLUSTER", "RESET"]));
 }
 
-/// The same for a node that may have joined another cluster meanwhile.
+/// Like `reset`, unless the node has joined another cluster meanwhile.
 pub(super) fn reset_if_alone(access: &Access, node: &str) {
     let told = access.connect(node).and_then(|mut node| node.text(&["CLUSTER", "NODES"]));
     if told.is_ok_and(|text| cluster_nodes::parse(&text).len() == 1) {

@@ -1,6 +1,6 @@
-//! Changes to a running cluster: who has which slots, who is in it, who is master, which version runs.
+//! Changes to a running cluster: slot assignment, membership, failover and upgrades.
 //!
-//! Every command makes a [plan](plan) first, shows it, and then [carries it out](conduct).
+//! Every command first builds a [plan](plan), prints it, and then [executes it](execute).
 
 mod conduct;
 mod plan;
@@ -30,30 +30,30 @@ use plan::{Step, masters};
 pub(crate) use settings::{Config, config};
 use weigh::Measure;
 
-/// What all these commands take.
+/// Options shared by these commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Common {
-    /// Show what would be done, and do nothing
+    /// Print the plan without executing it
     #[arg(long)]
     dry_run: bool,
     /// Print the plan as JSON
     #[arg(long)]
     json: bool,
-    /// Give up after so many seconds
+    /// Overall timeout in seconds
     #[arg(long, default_value_t = 3600)]
     timeout_s: u64,
-    /// Give up after so many seconds without progress
+    /// Give up after this many seconds without progress
     #[arg(long, default_value_t = 30)]
     stall_timeout_s: u64,
 }
 
-/// By what slots are shared out.
+/// Options that control slot balancing.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Sharing {
-    /// What the masters get equal shares of
+    /// The metric to balance across masters
     #[arg(long, value_enum, default_value_t = Measure::Slots)]
     by: Measure,
-    /// For how many seconds the load is observed
+    /// Load sampling period in seconds
     #[arg(long, default_value_t = 10)]
     observe_s: u64,
 }
@@ -65,10 +65,10 @@ pub(crate) struct Rebalance {
     common: Common,
     #[command(flatten)]
     sharing: Sharing,
-    /// A master's share beside the others' 1; 0 takes all its slots away; may be repeated
+    /// A master's relative weight (default 1); 0 drains all its slots; may be repeated
     #[arg(long = "weight", value_name = "NODE=WEIGHT")]
     weights: Vec<Weight>,
-    /// Do nothing if no master is off its share by more percent
+    /// Do nothing if every master is within this percentage of its share
     #[arg(long, default_value_t = 2.0)]
     threshold: f64,
 }
@@ -78,10 +78,10 @@ pub(crate) struct Rebalance {
 pub(crate) struct Reshard {
     #[command(flatten)]
     common: Common,
-    /// The master that gets them, HOST:PORT or the beginning of its id
+    /// The target master: HOST:PORT or a node ID prefix
     #[arg(long, value_name = "NODE")]
     to: String,
-    /// How many slots
+    /// Number of slots to move
     #[arg(
         long,
         value_name = "COUNT",
@@ -89,10 +89,10 @@ pub(crate) struct Reshard {
         required_unless_present = "ranges"
     )]
     slots: Option<usize>,
-    /// From which masters; without it, from all others in proportion
+    /// Source masters; defaults to all others, proportionally
     #[arg(long, value_name = "NODE", value_delimiter = ',', conflicts_with = "ranges")]
     from: Vec<String>,
-    /// Which slots, as 0-99,200
+    /// Slots to move, e.g. 0-99,200
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]
     ranges: Vec<Range>,
 }
@@ -104,13 +104,13 @@ pub(crate) struct Add {
     common: Common,
     #[command(flatten)]
     sharing: Sharing,
-    /// The new node, empty and running, as the others reach it
+    /// Address at which the other nodes reach the new node; it must be running and empty
     #[arg(value_name = "HOST:PORT")]
     node: Place,
-    /// It becomes a master and gets its share of the slots
+    /// Add it as a master and give it its share of the slots
     #[arg(long)]
     master: bool,
-    /// It follows this master; without it, one that has few replicas and stands in another zone
+    /// Add it as a replica of this master; defaults to one with few replicas in another zone
     #[arg(long, value_name = "NODE", conflicts_with = "master")]
     replica_of: Option<String>,
 }
@@ -122,7 +122,7 @@ pub(crate) struct Remove {
     common: Common,
     #[command(flatten)]
     sharing: Sharing,
-    /// The node, HOST:PORT or the beginning of its id; a master first gives its slots to the others
+    /// The node: HOST:PORT or a node ID prefix; a master's slots are first moved to the others
     node: String,
 }
 
@@ -140,10 +140,11 @@ pub(crate) struct Failover {
 pub(crate) struct Upgrade {
     #[command(flatten)]
     common: Common,
-    /// What restarts a node as the new version; {node}, {host} and {port} stand for where it is
+    /// Shell command that restarts a node on the new version; {node}, {host} and {port} are
+    /// substituted
     #[arg(long)]
     command: String,
-    /// Restart masters without replicas, too: their slots are gone for that time
+    /// Also restart masters without replicas; their slots are unavailable meanwhile
     #[arg(long)]
     allow_outage: bool,
 }
@@ -162,7 +163,7 @@ impl FromStr for Weight {
             Some((node, weight)) if (0.0..1e9).contains(&weight) => {
                 Ok(Weight(node.to_owned(), weight))
             }
-            _ => Err(format!("'{text}' is no NODE=WEIGHT")),
+            _ => Err(format!("'{text}' is not NODE=WEIGHT")),
         }
     }
 }
@@ -178,23 +179,23 @@ impl FromStr for Range {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         match (first.parse(), last.parse()) {
             (Ok(first), Ok(last)) if first <= last && last < Slot::COUNT => Ok(Range(first, last)),
-            _ => Err(format!("'{text}' is no range of slots (0 to {})", Slot::COUNT - 1)),
+            _ => Err(format!("'{text}' is not a slot range (0 to {})", Slot::COUNT - 1)),
         }
     }
 }
 
-/// What is going to happen.
+/// A planned change.
 #[derive(Debug, Serialize)]
 struct Plan {
     steps: Vec<Step>,
-    /// What the masters have, if slots are shared out.
+    /// Per-master load, if slots are rebalanced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shares: Vec<Share>,
     #[serde(skip_serializing_if = "str::is_empty")]
     unit: &'static str,
 }
 
-/// What a master has before and after.
+/// A master's load before and after the change.
 #[derive(Debug, Serialize)]
 struct Share {
     node: String,
@@ -208,17 +209,17 @@ impl From<Vec<Step>> for Plan {
     }
 }
 
-/// The node of this address, or whose id begins so.
+/// Finds a node by address or ID prefix.
 fn find<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
     let mut named = lines.iter().filter(|line| line.address == name || line.id.starts_with(name));
     match (named.next(), named.next()) {
         (Some(line), None) if !name.is_empty() => Ok(line),
-        (Some(_), Some(_)) => bail!("'{name}' may be several nodes"),
+        (Some(_), Some(_)) => bail!("'{name}' matches several nodes"),
         _ => bail!("there is no node '{name}' in the cluster"),
     }
 }
 
-/// Whether this names a node by its whole address or id, and the cluster has no such node.
+/// Whether `name` is a full address or ID that is not in the cluster.
 fn is_gone(lines: &[NodeLine], name: &str) -> bool {
     let is_id = name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_whole = is_id || name.parse::<Place>().is_ok();
@@ -229,13 +230,13 @@ fn owners(lines: &[NodeLine]) -> Vec<Owner> {
     masters(lines).map(Owner::new).collect()
 }
 
-/// Asks nodes where they stand.
+/// Returns a function that queries a node's zone.
 fn zone(access: &Access) -> impl Fn(&NodeLine) -> String {
     |line| placement::zone(access.connect(&line.address))
 }
 
 impl Sharing {
-    /// Shares slots out and says what comes of it.
+    /// Plans a rebalance and computes the resulting loads.
     fn share_out(
         &self,
         access: &Access,
@@ -258,7 +259,7 @@ impl Sharing {
 }
 
 impl Common {
-    /// Shows the plan and carries it out.
+    /// Prints the plan and executes it.
     fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
         if self.json {
             say(&serde_json::to_string(plan)?)?;
@@ -295,7 +296,7 @@ pub(crate) fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<
     for Weight(name, weight) in weights {
         let node = find(&lines, name)?;
         let owner = owners.iter_mut().find(|owner| owner.address == node.address);
-        owner.with_context(|| format!("{} is no master", node.address))?.weight = *weight;
+        owner.with_context(|| format!("{} is not a master", node.address))?.weight = *weight;
     }
     common.run(access, &sharing.share_out(access, &lines, owners, threshold / 100.0)?)
 }
@@ -306,7 +307,7 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
     let Reshard { common, to, slots, from, ranges } = options;
     let lines = access.nodes()?;
     let to = find(&lines, to)?;
-    ensure!(to.is("master"), "{} is no master", to.address);
+    ensure!(to.is("master"), "{} is not a master", to.address);
     let steps = match slots {
         Some(count) => {
             let mut givers = owners(&lines);
@@ -329,7 +330,7 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
     common.run(access, &steps.into())
 }
 
-/// Makes a node part of the cluster.
+/// Adds a node to the cluster.
 pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     stop::listen()?;
     let Add { common, sharing, node, master, replica_of } = options;
@@ -367,14 +368,15 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     common.run(access, &plan)
 }
 
-/// The id of the node that was at this address before, if the one that is there now has lost its folder, and with it that id.
+/// Returns the previous node ID at this address, if the node there has lost its data directory and
+/// with it that ID.
 fn predecessor(
     access: &Access,
     lines: &[NodeLine],
     address: &str,
 ) -> anyhow::Result<Option<String>> {
     let Some(known) = lines.iter().find(|line| line.address == address) else { return Ok(None) };
-    // A node that does not answer is the old one as far as anybody knows.
+    // An unreachable node is presumed to be the old one.
     let Ok(id) = access.connect(address).and_then(|mut node| node.text(&["CLUSTER", "MYID"]))
     else {
         return Ok(None);
@@ -384,18 +386,18 @@ fn predecessor(
     }
     ensure!(
         known.slots.is_empty(),
-        "{address} has lost its folder, and no replica has taken over its slots. {LOST_FOLDER}"
+        "{address} has lost its data directory, and no replica has taken over its slots. {LOST_FOLDER}"
     );
     Ok(Some(known.id.clone()))
 }
 
-/// Takes a node out of the cluster.
+/// Removes a node from the cluster.
 pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     stop::listen()?;
     let Remove { common, sharing, node } = options;
     let lines = access.nodes()?;
     if is_gone(&lines, node) {
-        // A run before this one may have ended before the node itself was told.
+        // An earlier run may have ended before resetting the node itself.
         conduct::reset_if_alone(access, node);
         if !common.json {
             say(&format!("{node} is not in the cluster."))?;
@@ -420,7 +422,7 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     common.run(access, &plan)
 }
 
-/// Has a replica take over.
+/// Performs a manual failover.
 pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()> {
     stop::listen()?;
     let Failover { common, node } = options;
@@ -441,7 +443,7 @@ pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()
     common.run(access, &vec![Step::TakeOver { node, from }].into())
 }
 
-/// Restarts all nodes, one after the other, while the cluster serves.
+/// Performs a rolling restart of all nodes.
 pub(crate) fn upgrade(access: &Access, options: &Upgrade) -> anyhow::Result<()> {
     stop::listen()?;
     let Upgrade { common, command, allow_outage } = options;

@@ -1,4 +1,4 @@
-//! Plans of changes to a running cluster: functions of what its nodes tell and of nothing else.
+//! Plans for changes to a running cluster: pure functions of the state that its nodes report.
 
 use std::fmt;
 
@@ -11,15 +11,15 @@ use slotward_types::host_port;
 
 use super::super::placement;
 
-/// One thing to do. Nodes go by their addresses.
+/// One step of a plan. Nodes are identified by address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub(super) enum Step {
     /// A node joins the cluster.
     Meet { node: String },
-    /// A node follows a master.
+    /// A node becomes a replica of a master.
     Follow { node: String, master: String },
-    /// Slots go from one master to another.
+    /// Slots move from one master to another.
     Move { from: String, to: String, slots: Vec<(u16, u16)> },
     /// A replica takes over from its master.
     TakeOver { node: String, from: String },
@@ -67,13 +67,13 @@ pub(super) fn balance(
     Ok(rebalance::balance(owners, loads, tolerance)?.into_iter().map(step).collect())
 }
 
-/// Moves `count` slots to a node, from each of the others in proportion to what it has.
+/// Moves `count` slots to a node, taken from the sources in proportion to their slot counts.
 ///
 /// # Errors
-/// When they do not have so many.
+/// Fails if the sources have too few slots.
 pub(super) fn take(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec<Step>> {
     let all: usize = from.iter().map(|owner| owner.slots.len()).sum();
-    ensure!(count <= all, "{count} slots are wanted, and there are only {all}");
+    ensure!(count <= all, "{count} slots were requested, but there are only {all}");
     let (mut seen, mut taken) = (0, 0);
     let mut steps = Vec::new();
     for owner in from {
@@ -89,10 +89,10 @@ pub(super) fn take(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec
     Ok(steps)
 }
 
-/// Moves these slots to a node, whoever has them.
+/// Moves these slots to a node from their current owners.
 ///
 /// # Errors
-/// When one of them has no master.
+/// Fails if one of the slots has no master.
 pub(super) fn take_these(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::Result<Vec<Step>> {
     let mut left = slots.len();
     let mut steps = Vec::new();
@@ -109,7 +109,7 @@ pub(super) fn take_these(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::R
     Ok(steps)
 }
 
-/// A node becomes a replica of this master, or of the one that it [suits best](placement).
+/// Plans adding a replica to `master`, or to the master chosen by [placement](placement).
 pub(super) fn add_replica(
     lines: &[NodeLine],
     node: &str,
@@ -132,7 +132,7 @@ pub(super) fn add_replica(
     Ok(meet.into_iter().chain([follow]).collect())
 }
 
-/// A node leaves: its slots have been given away by `moves`, its replicas get other masters.
+/// Plans a node's removal: `moves` drains its slots, and its replicas are reassigned.
 pub(super) fn remove(
     lines: &[NodeLine],
     node: &NodeLine,
@@ -151,11 +151,11 @@ pub(super) fn remove(
     Ok(steps)
 }
 
-/// Every node is restarted by a command, in which `{node}`, `{host}` and `{port}` stand for where it is:
-/// replicas first, and a master after one of its replicas has taken over.
+/// Plans a rolling restart with `command`, substituting `{node}`, `{host}` and `{port}`: replicas
+/// first, then each master after failing over to one of its replicas.
 ///
 /// # Errors
-/// When a master with slots has no replica, unless an outage is allowed.
+/// Fails if a master with slots has no replica, unless an outage is allowed.
 pub(super) fn upgrade(
     lines: &[NodeLine],
     command: &str,
@@ -176,7 +176,7 @@ pub(super) fn upgrade(
             }),
             None => ensure!(
                 allow_outage || master.slots.is_empty(),
-                "{} has no replica that could take over; --allow-outage restarts it all the same",
+                "{} has no replica that could take over; --allow-outage restarts it anyway",
                 master.address
             ),
         }

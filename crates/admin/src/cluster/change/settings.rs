@@ -17,7 +17,7 @@ use crate::cluster::progress::Progress;
 use crate::cluster::say;
 use crate::stop;
 
-/// How often a node is asked whether it has them.
+/// Interval between checks that a node has received the settings.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The options of `config`.
@@ -25,10 +25,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 pub(crate) struct Config {
     #[command(flatten)]
     common: Common,
-    /// Settings to share; without any, shows what is shared
+    /// Cluster-wide settings to set; without any, lists the current ones
     #[arg(value_name = "NAME=VALUE")]
     set: Vec<Pair>,
-    /// A setting to share no more, so that each node has its own value again; may be repeated
+    /// Remove a cluster-wide setting, so that each node uses its own value again; may be repeated
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
 }
@@ -41,19 +41,19 @@ impl FromStr for Pair {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Pair, String> {
-        let (name, value) = text.split_once('=').ok_or(format!("'{text}' is no NAME=VALUE"))?;
+        let (name, value) = text.split_once('=').ok_or(format!("'{text}' is not NAME=VALUE"))?;
         Ok(Pair(name.to_ascii_lowercase(), value.to_owned()))
     }
 }
 
-/// What a node has of the cluster's settings.
+/// A node's copy of the cluster-wide settings.
 #[derive(Debug, Serialize)]
 struct Shared {
     version: i64,
     settings: BTreeMap<String, String>,
 }
 
-/// A setting before and after; none where it is not shared.
+/// A setting before and after the change; `None` if it is not shared.
 #[derive(Debug, Serialize)]
 struct Change<'a> {
     setting: &'a str,
@@ -80,10 +80,10 @@ fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
             .map(|pair| (pair[0].clone(), shown(&pair[0], &pair[1]).to_owned()));
         Some(Shared { version: *version, settings: pairs.collect() })
     };
-    read().context("the node does not tell what all nodes share")
+    read().context("the node does not report the shared settings")
 }
 
-/// Shows what the nodes share, or changes it and waits for every node to have it.
+/// Prints the shared settings, or changes them and waits until every node has the change.
 pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     stop::listen()?;
     let Config { common, set, unset } = options;
@@ -119,7 +119,7 @@ pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     if common.dry_run {
         return Ok(());
     }
-    // An earlier run may have done it, and not have heard so.
+    // An earlier run may have unset it without receiving the reply.
     let still_shared = unset.iter().map(String::as_str).filter(|name| shared(name).is_some());
     let mut version = before.version;
     for (word, words) in [
@@ -133,7 +133,7 @@ pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     wait_for_all(access, common, version)
 }
 
-/// Returns when every node has this version.
+/// Waits until every node has this version.
 fn wait_for_all(access: &Access, common: &Common, version: i64) -> anyhow::Result<()> {
     let topology = access.topology()?;
     let shards = topology.shards.iter();

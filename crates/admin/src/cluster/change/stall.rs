@@ -1,4 +1,5 @@
-//! Tells a wait that is slow from one that is stuck, by what the nodes involved report.
+//! Distinguishes a slow operation from a stalled one by the activity that the involved nodes
+//! report.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,24 +11,24 @@ use slotward_topology::cluster_nodes::NodeLine;
 use crate::access::Access;
 use crate::client::ClientError;
 
-/// Between two probes of the nodes.
+/// Interval between probes.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// For one answer to a probe.
+/// Timeout for one probe reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Memory that grows by so much counts as progress: one large key moves no counter.
+/// Memory growth that counts as progress, since a single large key advances no counter.
 const GROWTH_BYTES: u64 = 8 << 20;
-/// A move that starts over more often is stuck, however many keys it copies each time.
+/// A move that restarts more often is stalled, however many keys it copies each time.
 const RESTARTS_MAX: u32 = 3;
 
-/// What a node reports of its work.
+/// A node's reported activity.
 #[derive(Debug, Clone, Copy, Default)]
 struct Activity {
-    /// It writes or loads a file, or takes part in a full synchronisation.
+    /// Whether it is writing or loading a file, or is in a full sync.
     is_busy: bool,
     /// Keys that its running slot moves have copied.
     keys_moved: i64,
     memory: u64,
-    /// How often that count has fallen back during this wait.
+    /// Number of times `keys_moved` has decreased during this wait.
     restarts: u32,
 }
 
@@ -35,7 +36,7 @@ impl Activity {
     fn ask(access: &Access, node: &str) -> Result<Activity, ClientError> {
         let mut client = access.connect_for(node, PROBE_TIMEOUT)?;
         let info = client.text(&["INFO"])?;
-        // Refused while it loads, and by other servers.
+        // Rejected during loading, and by other servers.
         let moves = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap_or(Value::Null);
         Ok(Activity::of(&info, &moves))
     }
@@ -58,7 +59,7 @@ impl Activity {
         }
     }
 
-    /// Whether it has worked since `mark`, which is moved along.
+    /// Returns whether there was progress since `mark`, and updates `mark`.
     fn advances(self, mark: &mut Activity) -> bool {
         let has_grown = self.memory >= mark.memory.saturating_add(GROWTH_BYTES);
         let restarts = mark.restarts + u32::from(self.keys_moved < mark.keys_moved);
@@ -69,7 +70,7 @@ impl Activity {
     }
 }
 
-/// The moves in a reply of `CLUSTER GETSLOTMIGRATIONS` that have not ended.
+/// The unfinished moves in a `CLUSTER GETSLOTMIGRATIONS` reply.
 pub(super) fn running_moves(reply: &Value) -> impl Iterator<Item = &Value> {
     reply.as_array().unwrap_or_default().iter().filter(|one| {
         entry(one, "state").is_some_and(|state| {
@@ -88,18 +89,19 @@ pub(super) struct Stall {
     progressed: Instant,
     probed: Instant,
     marks: BTreeMap<String, Activity>,
-    /// Why nodes did not answer the last probe.
+    /// Errors from the last probe.
     pub(super) failures: Vec<String>,
 }
 
 impl Stall {
-    /// A wait begins.
+    /// Starts tracking a wait.
     pub(super) fn new() -> Stall {
         let now = Instant::now();
         Stall { progressed: now, probed: now, marks: BTreeMap::new(), failures: Vec::new() }
     }
 
-    /// Asks the nodes if that is due. Progress is that all of them answer, and that one of them or of their replicas works.
+    /// Probes the nodes if due. Progress means that all of them reply and that one of them or of
+    /// their replicas is active.
     pub(super) fn probe(
         &mut self,
         access: &Access,

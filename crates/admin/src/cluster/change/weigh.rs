@@ -1,4 +1,4 @@
-//! What each slot weighs, by what the masters tell of it.
+//! Measures the load of each slot from the masters' slot statistics.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -15,37 +15,37 @@ use crate::access::Access;
 use crate::client::{Client, ClientError};
 use crate::stop;
 
-/// By what slots are shared out.
+/// The metric by which slots are balanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Measure {
-    /// Every slot is the same
+    /// Number of slots
     Slots,
-    /// How many keys it has
+    /// Number of keys
     Keys,
-    /// How many bytes its keys take
+    /// Memory used by keys
     Memory,
-    /// How much processor time its commands take, over --observe-s seconds
+    /// CPU time used by commands, over --observe-s seconds
     Load,
 }
 
 impl Measure {
-    /// The name of such an amount.
+    /// The metric's unit.
     pub(super) fn unit(self) -> &'static str {
         match self {
             Measure::Slots => "slots",
             Measure::Keys => "keys",
             Measure::Memory => "bytes",
-            Measure::Load => "us of processor time",
+            Measure::Load => "us of CPU time",
         }
     }
 }
 
 const SETTING: &str = "cluster-slot-stats-enabled";
 
-/// What every slot weighs.
+/// Returns the load of every slot.
 ///
 /// # Errors
-/// When a master does not tell.
+/// Fails if a master does not report its statistics.
 pub(super) fn weigh(
     by: Measure,
     access: &Access,
@@ -71,16 +71,16 @@ pub(super) fn weigh(
                 thread::sleep(Duration::from_secs(1));
             }
             let after = read(&mut counting.clients, "cpu-usec")?;
-            // Below zero where a slot has begun anew.
+            // The difference is negative if a slot's counter was reset.
             Ok(after.iter().zip(before).map(|(after, before)| (after - before).max(0.0)).collect())
         }
     }
 }
 
-/// Masters that count what slots cost for as long as this lives, if they did not anyway.
+/// Enables slot statistics on the masters that had them off, until dropped.
 struct Counting {
     clients: Vec<Client>,
-    /// Those that have begun to.
+    /// Indexes of the masters on which this guard enabled them.
     begun: Vec<usize>,
 }
 
@@ -101,7 +101,7 @@ impl Counting {
 impl Drop for Counting {
     fn drop(&mut self) {
         for index in &self.begun {
-            // One that is gone counts no more.
+            // Ignore errors: a node that is down collects no statistics.
             let _ = self.clients[*index].call(&["CONFIG", "SET", SETTING, "no"]);
         }
     }
@@ -113,9 +113,9 @@ fn read(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>> {
     for client in clients {
         let reply = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric])?;
         for (slot, value) in
-            lines_of(&reply, metric).context("a master tells nothing of its slots")?
+            lines_of(&reply, metric).context("a master returned no slot statistics")?
         {
-            *loads.get_mut(slot).context("a master tells of a slot that does not exist")? = value;
+            *loads.get_mut(slot).context("a master reported an invalid slot")? = value;
         }
     }
     Ok(loads)

@@ -1,4 +1,4 @@
-//! Asking all nodes and sentinels, at the same time and within limits. Everything only reads.
+//! Collects facts from all nodes and sentinels with bounded concurrency. All queries are read-only.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -14,18 +14,18 @@ use crate::access::Access;
 use crate::client::{Client, ClientError};
 use crate::cluster::status::{Report, SentinelOptions, sentinel_addresses};
 
-/// How long a node may take for one answer.
+/// Timeout for one reply.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// So many are asked at the same time.
+/// Maximum number of nodes queried concurrently.
 const AT_ONCE: usize = 64;
-/// So many nodes are asked for their sentinels' status.
+/// Number of nodes through which the sentinels' status is queried.
 const RELAYS: usize = 3;
-/// Keys of which each node tells the size.
+/// Number of keys sampled per node for their size.
 const KEYS: usize = 200;
-/// Only the largest are of interest.
+/// Number of largest keys to keep.
 const LARGE_KEYS: usize = 5;
 
-/// Does the work for each of them, many at a time; the results are in their order.
+/// Maps `work` over the items in parallel, preserving their order.
 pub(super) fn for_all<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::with_capacity(all.len()));
@@ -51,7 +51,7 @@ fn now_ms() -> i64 {
     now.map_or(0, |now| now.as_millis() as i64)
 }
 
-/// Finds the nodes and asks them all.
+/// Discovers and queries all nodes.
 pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Result<Facts> {
     let (is_cluster, mut nodes) = nodes(access)?;
     ask_nodes(access, &mut nodes, is_cluster);
@@ -67,7 +67,7 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
         let answer = source.at(std::slice::from_ref(address)).report(PATIENCE);
         Sentinel { address: address.clone(), answer: answer.map_err(|error| format!("{error:#}")) }
     });
-    // Sentinels may live inside the nodes, or be reachable only from there.
+    // Sentinels may be embedded in the nodes, or reachable only from them.
     let relays = nodes.iter().filter(|node| node.told().is_some()).take(RELAYS);
     let relays: Vec<String> = relays.map(|node| node.address.clone()).collect();
     let relayed = source.at(&relays).newest_report(PATIENCE).ok();
@@ -105,11 +105,11 @@ fn unasked(address: &str, master: Option<&str>) -> Node {
         address: address.to_owned(),
         master: master.map(str::to_owned),
         slots: Vec::new(),
-        answer: Err("it was not asked".to_owned()),
+        answer: Err("not queried".to_owned()),
     }
 }
 
-/// All nodes, and whether they share slots.
+/// Returns whether cluster mode is enabled, and all nodes.
 fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     match access.nodes() {
         Ok(lines) => return Ok((true, Facts::of_cluster(&lines))),
@@ -120,7 +120,7 @@ fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     }
     let asked = access.topology()?;
     let masters = asked.shards.iter().map(|shard| shard.master.clone()).collect();
-    // A replica does not know of the others. If its master is down, it is all that is known.
+    // A replica does not know its siblings. If its master is down, its view is all there is.
     let shards = access.through(masters).topology().unwrap_or(asked).shards.into_iter();
     let nodes = shards.flat_map(|shard| {
         let master = [unasked(&shard.master, None)].into_iter();
@@ -130,7 +130,7 @@ fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     Ok((false, nodes.collect()))
 }
 
-/// Sends all commands together. What is refused gives nothing, and is noted.
+/// Pipelines the commands. Error replies become null, and permission errors are added to `refused`.
 fn ask_all(
     client: &mut Client,
     commands: &[Vec<&[u8]>],
@@ -143,7 +143,7 @@ fn ask_all(
     client.send(&request)?;
     let answer = |_| match client.receive() {
         Err(ClientError::Refused(_, text)) => {
-            // An older server, or another one, does not know all of them.
+            // Older or other servers do not know all of these commands.
             if text.starts_with("NOPERM") && !refused.contains(&text) {
                 refused.push(text);
             }
@@ -165,7 +165,7 @@ fn ask(access: &Access, node: &Node, is_cluster: bool) -> Result<Answer, ClientE
     let time = ask_all(&mut client, &[words("TIME")], &mut answer.refused)?;
     let took = begun.elapsed().as_millis() as i64;
     if let Some(there) = read_time(&time[0]) {
-        // It was read somewhere on the way.
+        // The clock was read at some point during the round trip.
         answer.clock = (there - (now_ms() - took / 2), took / 2 + 1);
     }
     let mut settings = words("CONFIG GET");
@@ -196,7 +196,7 @@ fn ask(access: &Access, node: &Node, is_cluster: bool) -> Result<Answer, ClientE
     Ok(answer)
 }
 
-/// Looks at some keys, chosen at random: with few keys these are all, with many the rare ones are missed.
+/// Samples random keys for their size. In a large keyspace, rare large keys are missed.
 fn large_keys(
     client: &mut Client,
     refused: &mut Vec<String>,
@@ -217,7 +217,7 @@ fn large_keys(
     Ok(sizes)
 }
 
-/// A key for people: without what would change their terminal, and not too long.
+/// Formats a key for display: escaped and truncated.
 fn printable(key: &[u8]) -> String {
     const CHARS_MAX: usize = 80;
     let text = key[..key.len().min(4 * CHARS_MAX)].escape_ascii().to_string();
@@ -227,9 +227,9 @@ fn printable(key: &[u8]) -> String {
     }
 }
 
-// --- reading the answers
+// --- reply parsing
 
-/// The fields of a map, or of an array that stands for one.
+/// The entries of a map, or of its flat array form.
 fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     match value {
         Value::Map(pairs) => pairs.iter().map(|(name, value)| (name, value)).collect(),
@@ -277,9 +277,9 @@ fn read_delay(value: &Value) -> Option<Delay> {
     })
 }
 
-/// The keys of `HOTKEYS`, with the share of all processor time that each took.
+/// Parses `HOTKEYS` into keys and their percentage of total CPU time.
 fn read_hot_keys(value: &Value) -> Vec<(String, u64)> {
-    /// What was measured must have been some work.
+    /// Minimum total CPU time for a meaningful measurement.
     const LEAST_MICROS: i64 = 100_000;
     let Some(session) = value.as_array().and_then(<[Value]>::first) else { return Vec::new() };
     let all = field(session, "all-commands-all-slots-us").and_then(Value::as_integer);
@@ -301,7 +301,7 @@ fn read_open_slots(text: &str) -> Vec<String> {
     open.map(|slot| slot.to_string()).collect()
 }
 
-/// A move of whole slots that leaves this node and goes on.
+/// Parses a running outgoing slot move.
 fn read_move(value: &Value) -> Option<(String, i64)> {
     let text = |name| field(value, name).and_then(Value::as_str);
     let goes_on = text("state") == Some("migrating") && text("operation") == Some("EXPORT");

@@ -1,5 +1,5 @@
-//! What is known of a cluster when it is judged. Everything that a [rule](super::rules) looks at is here, so that rules
-//! are functions.
+//! The collected state of a cluster. It holds every input of the [rules](super::rules), so they are
+//! pure functions.
 
 use std::collections::BTreeMap;
 
@@ -12,88 +12,89 @@ use crate::cluster::status::Report;
 /// A cluster, or a master and its replicas.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Facts {
-    /// Whether the nodes share slots.
+    /// Whether cluster mode is enabled.
     pub(super) is_cluster: bool,
     /// All nodes.
     pub(super) nodes: Vec<Node>,
-    /// What each sentinel that was asked says.
+    /// The queried sentinels and their replies.
     pub(super) sentinels: Vec<Sentinel>,
     /// The status with the newest topology, if the nodes have sentinels.
     pub(super) status: Option<Report>,
-    /// What new connections are presented with.
+    /// Results of the port probes.
     pub(super) ports: super::ports::Ports,
-    /// When it was looked, in seconds since 1970.
+    /// Collection time, in Unix seconds.
     pub(super) now_s: i64,
-    /// The age of the newest backup in seconds, if backups were to be looked at; `None` in it if there is none.
+    /// Age of the newest backup in seconds: `None` if not checked, `Some(None)` if there is no
+    /// backup.
     pub(super) backup_age_s: Option<Option<i64>>,
 }
 
-/// A node, as the others see it and as it answers.
+/// A node's position in the topology and its own diagnostics.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     /// Host and port.
     pub(super) address: String,
-    /// The address of its master; none if it is one.
+    /// Its master's address, or `None` for a master.
     pub(super) master: Option<String>,
-    /// The slots that it owns, as first and last.
+    /// Its slots, as inclusive ranges.
     pub(super) slots: Vec<(u16, u16)>,
-    /// What it says of itself, or why it does not.
+    /// Its diagnostics, or the query error.
     pub(super) answer: Result<Answer, String>,
 }
 
-/// What a node says of itself.
+/// The diagnostics reported by a node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Answer {
     /// `INFO`.
     pub(super) info: BTreeMap<String, String>,
     /// `CONFIG GET`.
     pub(super) settings: BTreeMap<String, String>,
-    /// How far its clock is ahead of ours, and how inexact that is, in milliseconds.
+    /// Its clock's offset from ours and the uncertainty of that, in milliseconds.
     pub(super) clock: (i64, i64),
     /// Its slow log.
     pub(super) slow: Vec<Slow>,
     /// `LATENCY LATEST`.
     pub(super) delays: Vec<Delay>,
-    /// The largest keys among those that were looked at, and their bytes.
+    /// The largest sampled keys and their sizes in bytes.
     pub(super) large_keys: Vec<(String, u64)>,
-    /// Keys that `HOTKEYS` has found, and the share of the processor time that each took, in percent.
+    /// Keys found by `HOTKEYS`, with their percentage of CPU time.
     pub(super) hot_keys: Vec<(String, u64)>,
-    /// Slots that are moved by hand, as `CLUSTER NODES` shows them.
+    /// Slots in the `MIGRATING` or `IMPORTING` state, from `CLUSTER NODES`.
     pub(super) open_slots: Vec<String>,
-    /// Moves of slots that go on: the slots, and since when, in seconds since 1970.
+    /// Running slot moves: the slots and the start time in Unix seconds.
     pub(super) moves: Vec<(String, i64)>,
-    /// What it refused to tell.
+    /// Permission errors returned for the queries.
     pub(super) refused: Vec<String>,
 }
 
 /// An entry of the slow log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Slow {
-    /// In seconds since 1970.
+    /// Unix time in seconds.
     pub(super) at_s: i64,
-    /// How long it took.
+    /// Execution time.
     pub(super) micros: u64,
-    /// Its name.
+    /// The command name.
     pub(super) command: String,
 }
 
 /// An event of `LATENCY`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Delay {
-    /// Its name.
+    /// The event name.
     pub(super) event: String,
-    /// When it was there last, in seconds since 1970.
+    /// Time of the latest occurrence, in Unix seconds.
     pub(super) at_s: i64,
-    /// How long that was, in milliseconds.
+    /// Its latency, in milliseconds.
     pub(super) ms: u64,
 }
 
 /// A sentinel.
 #[derive(Debug, Clone)]
 pub(super) struct Sentinel {
-    /// Where it was asked.
+    /// The queried address.
     pub(super) address: String,
-    /// What it says, or why it does not.
+    /// Its status, or the query error.
     pub(super) answer: Result<Report, String>,
 }
 
@@ -103,12 +104,12 @@ impl Answer {
         self.info.get(name).map_or("", String::as_str)
     }
 
-    /// The same as a number; 0 if there is none.
+    /// A numeric field of `INFO`, or 0 if it is missing.
     pub(super) fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
     }
 
-    /// A setting, if it was told.
+    /// A setting's value, if reported.
     pub(super) fn setting(&self, name: &str) -> Option<&str> {
         self.settings.get(name).map(String::as_str)
     }
@@ -120,19 +121,19 @@ impl Node {
         host_port::host(&self.address)
     }
 
-    /// What it says, if it does.
+    /// Its diagnostics, if it replied.
     pub(super) fn told(&self) -> Option<&Answer> {
         self.answer.as_ref().ok()
     }
 
-    /// How many slots it owns.
+    /// The number of slots it owns.
     pub(super) fn slot_count(&self) -> usize {
         self.slots.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
     }
 }
 
 impl Facts {
-    /// Nodes of a cluster, not asked yet.
+    /// Builds the cluster's nodes, not yet queried.
     pub(super) fn of_cluster(lines: &[NodeLine]) -> Vec<Node> {
         let address_of = |id: &String| {
             let line = lines.iter().find(|line| line.id == *id);
@@ -142,12 +143,12 @@ impl Facts {
             address: line.address.clone(),
             master: line.master.as_ref().and_then(address_of),
             slots: line.slots.clone(),
-            answer: Err("it was not asked".to_owned()),
+            answer: Err("not queried".to_owned()),
         };
         lines.iter().map(node).collect()
     }
 
-    /// Nodes that answer, with what they say.
+    /// The nodes that replied, with their diagnostics.
     pub(super) fn told(&self) -> impl Iterator<Item = (&Node, &Answer)> {
         self.nodes.iter().filter_map(|node| Some((node, node.told()?)))
     }
@@ -162,7 +163,7 @@ impl Facts {
         })
     }
 
-    /// How many slots have no master.
+    /// The number of slots without a master.
     pub(super) fn slots_without_owner(&self) -> usize {
         let owned: usize = self.nodes.iter().map(Node::slot_count).sum();
         if self.is_cluster { usize::from(Slot::COUNT).saturating_sub(owned) } else { 0 }

@@ -1,6 +1,6 @@
-//! `slotward cluster doctor`: looks at all nodes and sentinels, and says what is wrong and what to do.
+//! `slotward cluster doctor`: checks all nodes and sentinels, and reports problems with advice.
 //!
-//! [`collect`] asks, [`facts`] is what came of it, [`rules`] judge.
+//! [`collect`] queries the cluster, [`facts`] holds the results, and [`rules`] evaluates them.
 
 mod collect;
 mod facts;
@@ -23,9 +23,9 @@ use crate::backup;
 use crate::cluster::say;
 use crate::cluster::status::SentinelOptions;
 
-/// Nodes that are named with a finding; of more, their number is enough.
+/// Maximum number of nodes listed per finding. The rest are only counted.
 const NODES_SHOWN: usize = 6;
-/// No cluster could be looked at.
+/// Exit code if the cluster could not be checked.
 const NOT_LOOKED: u8 = 2;
 
 /// The options of `doctor`.
@@ -33,7 +33,7 @@ const NOT_LOOKED: u8 = 2;
 pub(crate) struct Doctor {
     #[command(flatten)]
     sentinels: SentinelOptions,
-    /// Where backups are kept, to see whether there is a new one: a folder, or s3://BUCKET/PREFIX
+    /// Backup location to check for a recent backup: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "STORE")]
     backups: Option<String>,
     #[command(flatten)]
@@ -50,13 +50,14 @@ struct Report<'r> {
     findings: &'r [Finding],
 }
 
-/// Looks, and says what is wrong. The status is 1 if something serious is, 2 if nothing could be looked at.
+/// Runs the checks. Exits with 1 on a serious finding, and with 2 if the cluster could not be
+/// checked.
 pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
     match look(access, options).and_then(|facts| tell(&facts, options.json)) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            // Nobody is left to be told if this fails.
+            // There is nowhere to report a failure to write to stderr.
             let _ = writeln!(std::io::stderr(), "Error: {error:#}");
             ExitCode::from(NOT_LOOKED)
         }
@@ -72,7 +73,7 @@ fn look(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
     Ok(facts)
 }
 
-/// Prints what is wrong; how much of it is serious.
+/// Prints the findings and returns the number of serious ones.
 fn tell(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
     let findings = rules::judge(facts);
     let serious = findings.iter().filter(|finding| finding.level == Level::Serious).count();
@@ -88,7 +89,7 @@ fn tell(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
 fn text(nodes: usize, findings: &[Finding], in_colour: bool) -> String {
     let plural = |count: usize| if count == 1 { "" } else { "s" };
     if findings.is_empty() {
-        return format!("{nodes} node{} looked at: nothing is wrong.", plural(nodes));
+        return format!("{nodes} node{} checked: nothing is wrong.", plural(nodes));
     }
     let mut out = String::new();
     for finding in findings {
@@ -114,7 +115,7 @@ fn text(nodes: usize, findings: &[Finding], in_colour: bool) -> String {
     let [serious, warnings, hints] = [Level::Serious, Level::Warning, Level::Hint].map(count);
     let _infallible = write!(
         out,
-        "{nodes} node{} looked at: {serious} serious, {warnings} warning{}, {hints} hint{}.",
+        "{nodes} node{} checked: {serious} serious, {warnings} warning{}, {hints} hint{}.",
         plural(nodes),
         plural(warnings),
         plural(hints)

@@ -1,4 +1,4 @@
-//! What the ports of nodes and sentinels present to a new connection.
+//! Probes the ports of nodes and sentinels for certificates and authentication.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::client::{self, ClientError};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The settings that say which ports speak TLS, and how nodes log in to each other.
+/// The settings that determine the TLS ports and node-to-node authentication.
 pub(super) const SETTINGS: [&str; 5] =
     ["masteruser", "masterauth", "tls-port", "tls-cluster", "http-port"];
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ports {
-    /// Addresses, and when the certificate served there expires, in seconds since 1970.
+    /// Addresses and the expiry time of their certificates, in Unix seconds.
     pub(super) certificates: Vec<(String, i64)>,
     /// Sentinels that run commands without a password.
     pub(super) open_sentinels: Vec<String>,
@@ -60,7 +60,7 @@ fn refused_replica(node: &Node) -> Option<String> {
 fn tls_addresses(facts: &Facts, speaks_tls: bool) -> BTreeSet<String> {
     let mut addresses = BTreeSet::new();
     if speaks_tls {
-        // Also those that did not answer: an expired certificate may be the cause.
+        // Include unreachable ones: an expired certificate may be the cause.
         addresses.extend(facts.nodes.iter().map(|node| node.address.clone()));
         addresses.extend(facts.sentinels.iter().map(|sentinel| sentinel.address.clone()));
     }

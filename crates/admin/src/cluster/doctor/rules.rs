@@ -1,9 +1,10 @@
-//! What can be wrong with a cluster: functions of the [facts](super::facts), in order of weight.
+//! The doctor's rules: pure functions of the [facts](super::facts), in order of importance.
 //!
-//! A rule speaks of a fault once, however many nodes have it. What a cluster that works well may look like is no
-//! fault: operators stop reading who warns them every day.
+//! A rule reports a problem once, however many nodes have it. States that a healthy cluster can be
+//! in are not reported, because operators learn to ignore daily warnings.
 //!
-//! No advice may lose data. Where every way out might, it points to `slotward cluster recover`, which shows a plan first.
+//! Advice must never lose data. If every remedy might, it points to `slotward cluster recover`,
+//! which shows a plan first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,38 +14,38 @@ use slotward_types::host_port;
 use super::facts::{Answer, Facts, Node};
 use crate::cluster::status::Report;
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Level {
-    /// Data or service are lost now, or with the next fault.
+    /// Data or availability is lost now, or will be with the next failure.
     Serious,
-    /// It will hurt under load, or later.
+    /// Will cause problems under load or later.
     Warning,
-    /// It could be better.
+    /// A possible improvement.
     Hint,
 }
 
-/// Something that is wrong.
+/// A detected problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     /// The name of its rule.
     pub(super) rule: &'static str,
-    /// How bad it is.
+    /// The severity.
     pub(super) level: Level,
-    /// What it is.
+    /// The description.
     pub(super) what: String,
-    /// The nodes that have it.
+    /// The affected nodes.
     pub(super) nodes: Vec<String>,
-    /// What to do.
+    /// The recommended action.
     pub(super) advice: String,
 }
 
-/// What a rule finds: level, fault, nodes, advice.
+/// A rule's result: level, description, nodes, advice.
 type Found = (Level, String, Vec<String>, String);
 type Rule = fn(&Facts) -> Vec<Found>;
 
-/// All rules. Of the same level, the first come first.
+/// All rules. Findings of the same level keep this order.
 const RULES: &[(&str, Rule)] = &[
     ("slots-without-master", slots_without_master),
     ("shard-without-master", shard_without_master),
@@ -83,7 +84,7 @@ const RULES: &[(&str, Rule)] = &[
     ("not-told", not_told),
 ];
 
-/// What is wrong, the worst first.
+/// Evaluates all rules. Returns the findings, most severe first.
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let found = RULES.iter().flat_map(|(rule, check)| {
         let finding = |(level, what, nodes, advice)| Finding { rule, level, what, nodes, advice };
@@ -94,9 +95,8 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// The way out when starting what is missing does not help.
-const RECOVER: &str =
-    "slotward cluster recover shows a plan, and changes nothing without --yes (docs/recovery.md).";
+/// Advice for when starting the missing processes does not help.
+const RECOVER: &str = "slotward cluster recover shows a plan, and changes nothing without --yes (docs/operate/recovery.md).";
 
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
@@ -111,13 +111,13 @@ fn found(
     (!nodes.is_empty()).then(|| (level, what.into(), nodes, advice.into()))
 }
 
-/// The nodes whose answers are so.
+/// Returns the nodes whose diagnostics match the predicate.
 fn nodes_that(facts: &Facts, is_so: impl Fn(&Answer) -> bool) -> Vec<String> {
     let those = facts.told().filter(|(_, answer)| is_so(answer));
     those.map(|(node, _)| node.address.clone()).collect()
 }
 
-/// Bytes for people.
+/// Formats a byte count for display.
 fn size(bytes: u64) -> String {
     let units = ["B", "KB", "MB", "GB", "TB"];
     let mut value = bytes as f64;
@@ -128,7 +128,7 @@ fn size(bytes: u64) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", units[unit]) }
 }
 
-// --- what is lost now, or with the next fault
+// --- loss of data or availability, now or with the next failure
 
 fn slots_without_master(facts: &Facts) -> Vec<Found> {
     let count = facts.slots_without_owner();
@@ -137,8 +137,8 @@ fn slots_without_master(facts: &Facts) -> Vec<Found> {
     }
     let what = format!("{count} slots have no master: commands on their keys fail");
     let advice = format!(
-        "Start the nodes that had them, with their folders. If these are gone for good, {RECOVER} Slots that never \
-         had a master: CLUSTER ADDSLOTS."
+        "Start the nodes that had them, with their data directories. If these are gone for good, \
+         {RECOVER} Slots that never had a master: CLUSTER ADDSLOTS."
     );
     vec![(Level::Serious, what, Vec::new(), advice)]
 }
@@ -148,8 +148,8 @@ fn shard_without_master(facts: &Facts) -> Vec<Found> {
     let finding = shards.map(|(shard, what)| {
         let master = shard.members.iter().take(1).map(|node| node.address.clone()).collect();
         let advice = format!(
-            "Start the shard's nodes and the sentinels that are down, with their folders. If no master comes back, \
-             {RECOVER}"
+            "Start the shard's nodes and the sentinels that are down, with their data \
+             directories. If no master comes back, {RECOVER}"
         );
         (Level::Serious, what, master, advice)
     });
@@ -159,8 +159,9 @@ fn shard_without_master(facts: &Facts) -> Vec<Found> {
 fn sentinels_behind(facts: &Facts) -> Vec<Found> {
     let Some(status) = &facts.status else { return Vec::new() };
     let ahead = status.nodes().filter(|node| status.sentinels_empty || node.ahead == Some(true));
-    let what = "nodes know a newer topology than the sentinels, whose folders were lost or restored from an old copy";
-    let advice = format!("Leave the nodes and their folders as they are. {RECOVER}");
+    let what = "nodes know a newer topology than the sentinels, whose data directories were lost \
+        or restored from an old copy";
+    let advice = format!("Leave the nodes and their data directories as they are. {RECOVER}");
     let mut nodes: Vec<String> = ahead.map(|node| node.address.clone()).collect();
     if status.sentinels_empty && nodes.is_empty() {
         nodes.extend(facts.nodes.iter().map(|node| node.address.clone()));
@@ -173,7 +174,7 @@ fn rollback_files(facts: &Facts) -> Vec<Found> {
     let keeping = nodes.filter(|node| node.rollback_files.is_some_and(|count| count > 0));
     let what =
         "rollback files hold data that a node has discarded, and that no other node may have";
-    let advice = "slotward cluster rollback lists them (docs/recovery.md).";
+    let advice = "slotward cluster rollback lists them (docs/operate/recovery.md).";
     let nodes = keeping.map(|node| node.address.clone()).collect();
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
@@ -185,15 +186,15 @@ fn unreachable(facts: &Facts) -> Vec<Found> {
         let (level, role) =
             if is_master { (Level::Serious, "master") } else { (Level::Warning, "replica") };
         let what = format!("a {role} does not answer: {why}");
-        // Without a master that answers, this node's folder may hold the only copy.
+        // Without a reachable master, this node's data directory may hold the only copy.
         let is_spare = !is_master
             && node.master.as_ref().is_none_or(|master| facts.told().any(|(it, _)| it.address == *master));
-        let start = "Start it with its folder, or see why it cannot be reached. If it is gone for good";
+        let start = "Start it with its data directory, or see why it cannot be reached. If it is gone for good";
         let advice = match (is_spare, facts.status.is_some()) {
             (true, _) => format!("{start}: slotward cluster remove."),
             (false, true) => format!("{start}, {RECOVER}"),
             (false, false) => "See why it cannot be reached. Do not start a master without its data: its replicas \
-                               would become empty, too. See \"Losses\" in docs/troubleshooting.md."
+                               would become empty, too. See \"Losses\" in docs/operate/troubleshooting.md."
                 .to_owned(),
         };
         (level, what, vec![node.address.clone()], advice)
@@ -201,7 +202,7 @@ fn unreachable(facts: &Facts) -> Vec<Found> {
     .collect()
 }
 
-/// Whether it follows its master.
+/// Whether its replication link is up.
 fn follows(node: &Node) -> bool {
     node.told().is_some_and(|answer| answer.text("master_link_status") == "up")
 }
@@ -211,9 +212,10 @@ fn no_replica(facts: &Facts) -> Vec<Found> {
     // A master that is down has a finding of its own.
     let alone = alone.filter(|(master, _)| master.told().is_some());
     let alone: Vec<String> = alone.map(|(master, _)| master.address.clone()).collect();
-    // A server alone is what somebody wanted.
+    // A standalone server is presumably intentional.
     let level = if facts.nodes.len() > 1 { Level::Serious } else { Level::Warning };
-    let what = "no replica follows this master: if it fails, its data are gone until it is back";
+    let what =
+        "no replica follows this master: if it fails, its data is unavailable until it returns";
     let advice = "Add an empty node: slotward cluster add HOST:PORT --replica-of MASTER. If there is one, see why it \
                   does not follow.";
     found(level, what, alone, advice).into_iter().collect()
@@ -246,23 +248,23 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
     };
     if let Some(why) = no_quorum {
         let advice = format!(
-            "A majority of them has to run and to reach each other. Start those that are missing, with their \
-             folders. If these are gone for good, {RECOVER}"
+            "A majority of them has to run and to reach each other. Start those that are missing, \
+             with their data directories. If these are gone for good, {RECOVER}"
         );
         let nodes = down.union(&empty).cloned().collect();
         all.push((Level::Serious, format!("{why}: no failover is possible"), nodes, advice));
     }
     let what = "a sentinel does not answer";
-    let advice = "Start it with its folder: failovers need a majority of all sentinels.";
+    let advice = "Start it with its data directory: failovers need a majority of all sentinels.";
     all.extend(found(Level::Warning, what, down.difference(&empty).cloned().collect(), advice));
-    let what = "a sentinel is in no group: it is new, or has lost its folder";
+    let what = "a sentinel is in no group: it is new, or has lost its data directory";
     let advice =
         "It joins by itself while a majority of the group is up. If it does not, its log says why.";
     all.extend(found(Level::Warning, what, empty.into_iter().collect(), advice));
     if (1..3).contains(&count) {
-        let what = format!("{count} sentinels: with the loss of one there are no more failovers");
+        let what = format!("{count} sentinels: losing one makes failover impossible");
         let advice = "Run three, each on a host of its own.";
-        // On one machine, which is an experiment or has no choice, more of them would fail together.
+        // A single-host setup is a test or unavoidable, and more sentinels would fail together.
         let sentinel_hosts = members.iter().map(|it| host_port::host(&it.address));
         let hosts: BTreeSet<&str> =
             facts.nodes.iter().map(Node::host).chain(sentinel_hosts).collect();
@@ -272,8 +274,9 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
     all
 }
 
-const MAKE_ROOM: &str = "Enlarge the disk of the folder that CONFIG GET dir names, or move unrelated files off it, and \
-    see the node's log. Keep the node running and its own files in place.";
+const MAKE_ROOM: &str = "Enlarge the disk that holds the data directory (CONFIG GET dir), or move \
+    unrelated files off it, and see the node's log. Keep the node running and its own files in \
+    place.";
 
 fn disk_full(facts: &Facts) -> Vec<Found> {
     let is_full = |it: &Answer| {
@@ -292,10 +295,10 @@ fn save_failed(facts: &Facts) -> Vec<Found> {
     let room = &format!("{log} Then BGSAVE.");
     let failures = [
         of("rdb_last_bgsave_status", "the last snapshot failed", room),
-        of("aof_last_write_status", "the append-only log cannot be written", log),
+        of("aof_last_write_status", "the AOF cannot be written", log),
         of(
             "aof_last_bgrewrite_status",
-            "the append-only log could not be rewritten, and grows",
+            "the last AOF rewrite failed, so the AOF keeps growing",
             log,
         ),
     ];
@@ -308,7 +311,7 @@ fn memory_full(facts: &Facts) -> Vec<Found> {
             answer.number("used_memory").saturating_sub(answer.number("mem_not_counted_for_evict"));
         used.saturating_mul(100).checked_div(answer.number("maxmemory")).unwrap_or(0)
     };
-    // Whoever evicts is meant to be full.
+    // A node with an eviction policy is expected to be full.
     let refuses = |answer: &Answer| answer.text("maxmemory_policy") == "noeviction";
     let full = nodes_that(facts, |it| refuses(it) && percent(it) >= 95);
     let near = nodes_that(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
@@ -320,7 +323,8 @@ fn memory_full(facts: &Facts) -> Vec<Found> {
     full.into_iter().chain(near).collect()
 }
 
-/// Nodes on one machine may together have more than it has. Without a limit, they have what they use.
+/// Detects hosts whose nodes' memory limits add up to more than the host has. A node without a
+/// limit counts with its current usage.
 fn memory_promised(facts: &Facts) -> Vec<Found> {
     let mut hosts: BTreeMap<&str, (u64, u64, bool, Vec<String>)> = BTreeMap::new();
     for (node, answer) in facts.told() {
@@ -337,15 +341,17 @@ fn memory_promised(facts: &Facts) -> Vec<Found> {
         if there > 0 && wanted > there {
             let what =
                 format!("nodes on {host} may take {wanted_text}, and the machine has {there_text}");
-            let advice = "The system ends processes when memory is gone. Add memory, move nodes to other machines, or \
-                          lower maxmemory, but not below used_memory: that may evict keys.";
+            let advice = "The OOM killer terminates processes when memory runs out. Add memory, \
+                move nodes to other machines, or lower maxmemory, but not below used_memory: that \
+                may evict keys.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
         } else if is_unlimited && wanted > there / 2 {
             let what = format!(
                 "there is no maxmemory on {host}, and {wanted_text} of {there_text} are used already"
             );
-            let advice = "The system ends the process when memory is gone. Add memory or masters, and set maxmemory \
-                          above used_memory, to three quarters of the machine's memory at most.";
+            let advice = "The OOM killer terminates the process when memory runs out. Add memory \
+                or masters, and set maxmemory above used_memory, to three quarters of the \
+                machine's memory at most.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
         }
     }
@@ -375,20 +381,20 @@ fn open_control_plane(facts: &Facts) -> Vec<Found> {
             Level::Serious,
             "the control plane is open: its gRPC ports require no password or secret",
             ports_if(&["open"]),
-            "Set a password with slotward cluster password, or set cluster-secret (docs/security.md).",
+            "Set a password with slotward cluster password, or set cluster-secret (docs/operate/security.md).",
         ),
         found(
             Level::Serious,
             "the control plane is open: authentication is not enforced yet",
             ports_if(&["pending", ""]),
             "Every node and sentinel must be upgraded and running, or be removed. Nodes need masterauth or \
-             cluster-secret, and cluster-auth must not be optional (docs/security.md).",
+             cluster-secret, and cluster-auth must not be optional (docs/operate/security.md).",
         ),
         found(
             Level::Serious,
             "the nodes have a password, but sentinels accept administrative commands without one",
             if has_passwords { facts.ports.open_sentinels.clone() } else { Vec::new() },
-            "Set requirepass on the sentinels (docs/security.md).",
+            "Set requirepass on the sentinels (docs/operate/security.md).",
         ),
     ]
     .into_iter()
@@ -419,19 +425,24 @@ fn certificate(facts: &Facts) -> Vec<Found> {
         ports.dedup();
         ports
     };
-    let advice = "Put new files in the place of the old ones; nodes and sentinels reload them, unless \
+    let advice = "Replace the certificate files; nodes and sentinels reload them, unless \
                   tls-auto-reload-interval is 0.";
     [
         found(Level::Serious, "the TLS certificate has expired", within(i64::MIN..0), advice),
-        found(Level::Serious, "the TLS certificate ends within a week", within(0..7), advice),
-        found(Level::Warning, "the TLS certificate ends within three weeks", within(7..21), advice),
+        found(Level::Serious, "the TLS certificate expires within a week", within(0..7), advice),
+        found(
+            Level::Warning,
+            "the TLS certificate expires within three weeks",
+            within(7..21),
+            advice,
+        ),
     ]
     .into_iter()
     .flatten()
     .collect()
 }
 
-/// A cluster on one machine is an experiment, or has no choice.
+/// Single-host clusters are not reported: they are tests or unavoidable.
 fn one_host(facts: &Facts) -> Vec<Found> {
     let hosts: BTreeSet<&str> = facts.nodes.iter().map(Node::host).collect();
     let zone = |node: &Node| node.told().map_or("", |it| it.text("availability_zone")).to_owned();
@@ -467,14 +478,19 @@ fn link_down(facts: &Facts) -> Vec<Found> {
     down.filter_map(|(node, answer)| {
         let nodes = vec![node.address.clone()];
         if answer.text("master_sync_in_progress") == "1" {
-            let what = "a replica is receiving its master's data set";
-            return found(Level::Hint, what, nodes, "Wait: it cannot take over before it has all.");
+            let what = "a replica is in a full sync with its master";
+            return found(
+                Level::Hint,
+                what,
+                nodes,
+                "Wait: it cannot take over until the sync completes.",
+            );
         }
         let reasons = ["slotward_master_link_refusal", "slotward_master_link_error"];
         let reason = reasons.map(|name| answer.text(name)).into_iter().find(|why| !why.is_empty());
         let why = reason.map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("a replica does not follow its master{why}");
-        found(Level::Warning, what, nodes, "Its log says why. See docs/troubleshooting.md.")
+        found(Level::Warning, what, nodes, "Its log says why. See docs/operate/troubleshooting.md.")
     })
     .collect()
 }
@@ -494,13 +510,13 @@ fn replica_behind(facts: &Facts) -> Vec<Found> {
         replicas.into_iter().filter(is_behind).map(|node| node.address.clone())
     });
     let what = "a replica is far behind its master: a failover would lose what it lacks";
-    let advice = "See whether its processor, its disk or the network between them is at its limit.";
+    let advice = "Check whether its CPU, its disk or the network between them is at its limit.";
     found(Level::Warning, what, behind.collect(), advice).into_iter().collect()
 }
 
 // --- settings
 
-/// Whether it only keeps what it may lose.
+/// Whether the eviction policy marks all keys as disposable.
 fn is_cache(answer: &Answer) -> bool {
     answer.text("maxmemory_policy").starts_with("allkeys-")
 }
@@ -518,8 +534,7 @@ fn not_saved(facts: &Facts) -> Vec<Found> {
             && !master.told().is_some_and(is_cache)
     });
     let lost = lost.map(|(master, _)| master.address.clone()).collect();
-    let what =
-        "neither this master nor a replica saves its data: after a power failure they are gone";
+    let what = "neither this master nor a replica saves its data: a power failure loses all of it";
     let advice = "CONFIG SET appendonly yes, or save '3600 1 300 100'; then CONFIG REWRITE.";
     found(Level::Warning, what, lost, advice).into_iter().collect()
 }
@@ -528,7 +543,7 @@ fn no_fsync(facts: &Facts) -> Vec<Found> {
     let nodes = nodes_that(facts, |answer| {
         answer.setting("appendonly") == Some("yes") && answer.setting("appendfsync") == Some("no")
     });
-    let what = "appendfsync is no: a power failure takes the writes of half a minute or more";
+    let what = "appendfsync is no: a power failure loses 30 seconds of writes or more";
     let advice = "CONFIG SET appendfsync everysec costs little and loses one second at most.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
@@ -538,13 +553,12 @@ fn policy_without_limit(facts: &Facts) -> Vec<Found> {
         answer.number("maxmemory") == 0
             && !matches!(answer.text("maxmemory_policy"), "" | "noeviction")
     });
-    let what =
-        "maxmemory-policy says what to evict, but there is no maxmemory: nothing is ever evicted";
+    let what = "maxmemory-policy is set, but there is no maxmemory: nothing is ever evicted";
     let advice = "If these keys are a cache and may be evicted, set maxmemory. If not, set maxmemory-policy noeviction.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-/// What all nodes should have in common: any of them may become master.
+/// Settings that should match on all nodes, since any of them may become master.
 const COMMON: &[&str] = &[
     "maxmemory",
     "maxmemory-policy",
@@ -557,10 +571,10 @@ const COMMON: &[&str] = &[
     "notify-keyspace-events",
     "cluster-require-full-coverage",
 ];
-/// What else is looked at.
+/// Other settings that the doctor reads.
 pub(super) const SETTINGS: &[&str] = &["sentinels"];
 
-/// All settings that are to be asked for.
+/// All settings to query.
 pub(super) fn settings() -> impl Iterator<Item = &'static str> {
     COMMON.iter().chain(SETTINGS).copied()
 }
@@ -577,7 +591,7 @@ fn settings_differ(facts: &Facts) -> Vec<Found> {
         }
         if values.len() > 1 {
             let most = values.values().map(Vec::len).max().unwrap_or(0);
-            // Half of them are no exceptions: then all but those with the first value are named.
+            // On a tie, the first value counts as the usual one and all other nodes are listed.
             let usual =
                 values.iter().find(|(_, nodes)| nodes.len() == most).map(|(value, _)| *value);
             let others = values.iter().filter(|(value, _)| Some(**value) != usual);
@@ -617,7 +631,7 @@ fn clients(facts: &Facts) -> Vec<Found> {
     };
     let nodes = nodes_that(facts, |answer| percent(answer) >= 80);
     let what = "the number of clients is near maxclients; more will be refused";
-    let advice = "CLIENT LIST shows who they are and how long they are idle. Close unused connections \
+    let advice = "CLIENT LIST shows the clients and their idle times. Close unused connections \
                   (timeout 300), or raise maxclients.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
@@ -626,8 +640,7 @@ fn open_slots(facts: &Facts) -> Vec<Found> {
     let open = facts.told().filter(|(_, answer)| !answer.open_slots.is_empty());
     let (nodes, slots): (Vec<String>, Vec<String>) =
         open.map(|(node, answer)| (node.address.clone(), answer.open_slots.join(" "))).unzip();
-    let what =
-        format!("slots were opened to be moved by hand, and are not closed: {}", slots.join(" "));
+    let what = format!("slots are still open from a manual migration: {}", slots.join(" "));
     let advice = "Their keys may be on two nodes. If no move is running, and once all masters answer, finish it: \
                   redis-cli --cluster fix HOST:PORT.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
@@ -643,14 +656,15 @@ fn slow_move(facts: &Facts) -> Vec<Found> {
         })
     });
     let (nodes, moves): (Vec<String>, Vec<String>) = slow.unzip();
-    let what = format!("slots have been moving for long: {}", moves.join(", "));
-    let advice = "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS ends them; the \
+    let what = format!("slots have been moving for a long time: {}", moves.join(", "));
+    let advice = "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS cancels them; the \
                   keys stay at the source.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn backup(facts: &Facts) -> Vec<Found> {
-    // Whoever names a store wants to hear of a day that is missing; what nodes remember may be weekly.
+    // With `--backups`, expect daily backups. The time recorded on the nodes may come from a weekly
+    // schedule.
     let last = facts.told().map(|(_, answer)| answer.number("slotward_last_backup_time")).max();
     let remembered = last.filter(|at_s| *at_s > 0).map(|at_s| facts.now_s - at_s as i64);
     let what = match (facts.backup_age_s, remembered) {
@@ -667,14 +681,15 @@ fn backup(facts: &Facts) -> Vec<Found> {
         Level::Warning,
         what,
         Vec::new(),
-        "slotward backup takes one, and with --follow goes on.".to_owned(),
+        "slotward backup takes one; --follow makes it continuous.".to_owned(),
     )]
 }
 
-/// Commands of the last hour that held others up. What takes ten milliseconds now and then is in every slow log.
+/// Reports commands that stalled other clients in the last hour. An occasional 10 ms entry is
+/// normal.
 fn slow_commands(facts: &Facts) -> Vec<Found> {
     const LONG_MICROS: u64 = 200_000;
-    /// What operators ask for waits until it is decided. Nobody else waits for that.
+    /// Admin commands wait for consensus without blocking other clients.
     const WAITING: &[&str] = &["acl", "cluster", "slotward"];
     let mut by_command: BTreeMap<&str, (u64, u64, u64, BTreeSet<String>)> = BTreeMap::new();
     for (node, answer) in facts.told() {
@@ -703,7 +718,7 @@ fn delays(facts: &Facts) -> Vec<Found> {
     let mut events: BTreeMap<&str, u64> = BTreeMap::new();
     let mut nodes = BTreeSet::new();
     for (node, answer) in facts.told() {
-        // What single commands take is in the slow log.
+        // Command latency is covered by the slow log.
         let is_new = |delay: &&super::facts::Delay| {
             facts.now_s - delay.at_s < HOUR_S && !delay.event.ends_with("command")
         };
@@ -714,9 +729,8 @@ fn delays(facts: &Facts) -> Vec<Found> {
         }
     }
     let shown = events.iter().map(|(event, ms)| format!("{event} ({ms} ms)"));
-    let what =
-        format!("clients were held up in the last hour: {}", shown.collect::<Vec<_>>().join(", "));
-    let advice = "LATENCY DOCTOR on these nodes says what may help.";
+    let what = format!("latency spikes in the last hour: {}", shown.collect::<Vec<_>>().join(", "));
+    let advice = "LATENCY DOCTOR on these nodes suggests remedies.";
     found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
@@ -726,8 +740,8 @@ fn hot_keys(facts: &Facts) -> Vec<Found> {
         facts,
         |answer| &answer.hot_keys,
         HOT_PERCENT,
-        |percent| format!("{percent} % of the processor time"),
-        "some keys take much of a node's time",
+        |percent| format!("{percent} % of CPU time"),
+        "hot keys use much of a node's CPU time",
         "Cache them in the clients (CLIENT TRACKING), read them from replicas, or split them.",
     )
 }
@@ -740,11 +754,11 @@ fn large_keys(facts: &Facts) -> Vec<Found> {
         LARGE_BYTES,
         size,
         "some keys are very large",
-        "Split them: whoever reads, moves or deletes one as a whole holds others up.",
+        "Split them: reading, moving or deleting a whole key blocks other clients.",
     )
 }
 
-/// Keys of which something is too much.
+/// Reports the keys whose metric reaches `threshold`.
 fn keys(
     facts: &Facts,
     of: fn(&Answer) -> &Vec<(String, u64)>,
@@ -767,9 +781,9 @@ fn keys(
     found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
-// --- the whole
+// --- cluster-wide
 
-/// Clocks that may differ by less are as good as equal.
+/// Reports clock skew beyond the measurement uncertainty and a tolerance.
 fn clocks(facts: &Facts) -> Vec<Found> {
     const APART_MS: i64 = 500;
     let earliest = facts.told().map(|(_, answer)| answer.clock.0 + answer.clock.1).min();
@@ -777,8 +791,8 @@ fn clocks(facts: &Facts) -> Vec<Found> {
     let ahead = nodes_that(facts, |answer| answer.clock.0 - answer.clock.1 - earliest > APART_MS);
     let most = facts.told().map(|(_, answer)| answer.clock.0 - answer.clock.1 - earliest).max();
     let what = format!("clocks differ by {} ms: these are ahead", most.unwrap_or(0));
-    let advice = "Keep them together with NTP or chrony: keys expire by them, and a restore to a given \
-                  second cuts each shard by its own.";
+    let advice = "Synchronise them with NTP or chrony: key expiry and point-in-time restore use \
+        each shard's own clock.";
     found(Level::Warning, what, ahead, advice).into_iter().collect()
 }
 
@@ -803,14 +817,14 @@ fn idle_master(facts: &Facts) -> Vec<Found> {
         facts.is_cluster && node.master.is_none() && node.slots.is_empty() && node.told().is_some()
     };
     let idle = facts.nodes.iter().filter(is_idle).map(|node| node.address.clone()).collect();
-    let what = "this node has no slots, and follows nobody";
+    let what = "this node has no slots and is not a replica";
     let advice = "If it has no keys (DBSIZE), slotward cluster rebalance gives it its share, or slotward cluster add \
                   makes it a replica.";
     found(Level::Hint, what, idle, advice).into_iter().collect()
 }
 
 fn system(facts: &Facts) -> Vec<Found> {
-    // They matter where much was used and given back.
+    // Huge pages matter only where much memory was used and then freed.
     let is_torn = |it: &Answer| {
         let (used, held) = (it.number("used_memory"), it.number("used_memory_rss"));
         held > 2 * used && held - used > 512 * MIB
@@ -819,7 +833,7 @@ fn system(facts: &Facts) -> Vec<Found> {
         is_torn(it) && it.text("slotward_transparent_huge_pages") == "always"
     });
     let strict = nodes_that(facts, |it| it.text("slotward_overcommit_memory") == "2");
-    let what = "transparent huge pages are always on: memory that was given back stays in use";
+    let what = "transparent huge pages are always on: freed memory stays resident";
     let advice = "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled";
     let strict_what = "vm.overcommit_memory is 2: the system may refuse memory that is free";
     let strict_advice = "sysctl vm.overcommit_memory=1";
@@ -833,7 +847,7 @@ fn not_told(facts: &Facts) -> Vec<Found> {
     let refused: BTreeSet<&str> =
         facts.told().flat_map(|(_, answer)| answer.refused.iter().map(String::as_str)).collect();
     let nodes = nodes_that(facts, |answer| !answer.refused.is_empty());
-    let what = format!("not everything could be looked at: {}", Vec::from_iter(refused).join("; "));
+    let what = format!("some checks were not permitted: {}", Vec::from_iter(refused).join("; "));
     let advice = "Use a user with +@read +@fast +info +cluster +config|get +slowlog|get +latency|latest +hotkeys|get.";
     found(Level::Hint, what, nodes, advice).into_iter().collect()
 }

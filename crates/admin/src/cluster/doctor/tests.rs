@@ -1,4 +1,4 @@
-//! Each rule finds its fault, and only that; in a healthy cluster none finds anything.
+//! Each rule detects its own fault and no other; a healthy cluster has no findings.
 
 use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
 use super::rules::{Level, judge};
@@ -82,7 +82,7 @@ fn healthy() -> Facts {
     }
 }
 
-/// What the node at this place says.
+/// The diagnostics of the node at this index.
 fn at(facts: &mut Facts, index: usize) -> &mut Answer {
     facts.nodes[index].answer.as_mut().expect("all nodes answer")
 }

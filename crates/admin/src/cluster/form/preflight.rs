@@ -10,18 +10,20 @@ use super::{Forming, Place, wait_until};
 use crate::client::{Client, ClientError};
 use crate::cluster::recover::guard;
 
-/// Nodes that are started together with this command get so long before their shard counts as lost.
+/// Startup time allowed for nodes launched together with this command before their shard counts as
+/// lost.
 const START_GRACE: Duration = Duration::from_secs(5);
-/// A node that has just started gets so long to learn its shard.
+/// Time allowed for a newly started node to learn its shard.
 const TOPOLOGY_GRACE: Duration = Duration::from_secs(2);
 /// Commands in one pipeline.
 const PIPELINE: usize = 1024;
 
 impl Forming<'_> {
-    /// Refuses what forming would damage or wait for in vain, and rebuilds a sentinel group that has lost its state.
+    /// Rejects states in which forming would lose data or hang, and rebuilds a sentinel group that
+    /// has lost its state.
     ///
     /// # Errors
-    /// When keys would be stranded, or the cluster needs `slotward cluster recover`.
+    /// Fails if keys would be stranded, or if the cluster needs `slotward cluster recover`.
     pub(crate) fn preflight(&self, dry_run: bool) -> anyhow::Result<()> {
         self.check()?;
         let access = self.access.through(self.nodes.iter().map(Place::address).collect());

@@ -1,4 +1,5 @@
-//! Carries out the steps of a recovery. Each change is requested until the status shows it, or its deadline passes.
+//! Executes the steps of a recovery. Each change is requested until the status shows it, or its
+//! deadline passes.
 
 use std::cell::Cell;
 use std::thread;
@@ -14,7 +15,7 @@ use crate::cluster::form::{Place, is_temporary, is_uncertain};
 use crate::cluster::process::wait_until;
 use crate::stop;
 
-/// For one change.
+/// Timeout for one change.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(500);
@@ -23,7 +24,7 @@ const TAKEOVER_RETRY: Duration = Duration::from_secs(10);
 /// How long a refusal that does not look temporary is retried: the status may lag behind the change.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Carries out one step and returns its result as a sentence.
+/// Executes one step and returns its result as a sentence.
 pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow::Result<String> {
     let executor = Executor { access, contact: contact.to_owned() };
     match action {
@@ -33,11 +34,12 @@ pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow
     }
 }
 
-/// Has a node found a new sentinel group, and waits until the other nodes accept it.
+/// Bootstraps a new sentinel group from a node, and waits until the other nodes accept it.
 pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
     call(&mut access.connect_for(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
-        "the sentinel group was not rebuilt (its sentinels must be running and have free disk space; with an empty \
-         folder, a sentinel needs the nodes' masterauth or cluster-secret)",
+        "the sentinel group was not rebuilt (its sentinels must be running and have free disk \
+         space; with an empty data directory, a sentinel needs the nodes' masterauth or \
+         cluster-secret)",
     )?;
     let mut survey = Survey::default();
     wait_until(Instant::now() + TIMEOUT, || {
@@ -163,7 +165,7 @@ impl Executor<'_> {
         })
     }
 
-    /// The new node asks: its address may also be that of a dead node.
+    /// Sends `CLUSTER MEET` to the new node, because its address may also be that of a dead node.
     fn meet(&self, node: &Target) -> anyhow::Result<()> {
         let has_joined = |status: &Status| {
             let is_met = status.node(&node.id).is_some_and(|node| node.met && node.is_live());
@@ -227,7 +229,7 @@ fn live_member(status: &Status, except: &str) -> Option<Target> {
     members.find(|node| node.is_live() && node.id != except).map(Target::from)
 }
 
-/// Whether a request that failed so is worth repeating until the deadline.
+/// Whether a request that failed with this error should be retried until the deadline.
 fn may_pass(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(ClientError::Refused(_, text)) => {

@@ -1,4 +1,4 @@
-//! What `form`, `add` and `remove` do when they meet a cluster that needs recovery.
+//! Checks that `form`, `add` and `remove` run for a cluster that needs recovery.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use super::{POLL, execute, note};
 use crate::access::Access;
 use crate::cluster::say;
 
-/// How long a node may know more than its sentinels before it reports `ahead`.
+/// Maximum delay before a node with a newer topology than its sentinels reports `ahead`.
 const AHEAD_DELAY: Duration = Duration::from_secs(3);
 
 /// The advice for a shard whose keys are gone.
 pub(crate) const LOST_FOLDER: &str =
-    "Put the folder back, or run `slotward cluster recover` to re-create the shard empty";
+    "Restore the directory, or run `slotward cluster recover` to re-create the shard empty";
 
 /// The status and the probes, if the nodes return a status: Redis nodes and nodes without sentinels do not.
 fn observe(access: &Access) -> Option<(Status, Probes)> {
@@ -27,7 +27,7 @@ fn observe(access: &Access) -> Option<(Status, Probes)> {
     Some((status, probes))
 }
 
-/// Fails if a shard has slots and no live node: a change would wait for it in vain.
+/// Fails if a shard has slots but no live node, since a change would wait for it forever.
 pub(crate) fn refuse_lost_shard(access: &Access) -> anyhow::Result<()> {
     observe(access).map_or(Ok(()), |(status, probes)| refuse(&status, &probes))
 }
@@ -39,7 +39,7 @@ fn refuse(status: &Status, probes: &Probes) -> anyhow::Result<()> {
     if let Some(master) = shard.members.first().filter(|it| is_replaced(it, status, probes)) {
         let address = &master.address;
         bail!(
-            "{address} has lost its folder, and no replica has the keys of its slots. {LOST_FOLDER}"
+            "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_FOLDER}"
         );
     }
     let addresses: Vec<&str> = shard.members.iter().map(|node| node.address.as_str()).collect();
@@ -50,8 +50,8 @@ fn refuse(status: &Status, probes: &Probes) -> anyhow::Result<()> {
     )
 }
 
-/// Re-creates a lost shard if `id` begins its master's id and that master's folder is gone. Returns whether that is the
-/// case; fails for any other lost shard.
+/// Re-creates a lost shard if `id` is a prefix of its master's ID and that master's data directory
+/// is gone. Returns whether that is the case; fails for any other lost shard.
 pub(crate) fn remove_lost_master(
     access: &Access,
     id: &str,
@@ -79,7 +79,8 @@ pub(crate) fn remove_lost_master(
     Ok(true)
 }
 
-/// Rebuilds the sentinel group if it knows less than the nodes and all of them answer. Returns whether that is the case.
+/// Rebuilds the sentinel group if it is behind the nodes and all of them reply. Returns whether
+/// that is the case.
 pub(crate) fn rebuild_if_behind(
     access: &Access,
     deadline: Instant,
@@ -110,11 +111,11 @@ pub(crate) fn rebuild_if_behind(
     let silent: Vec<String> = endpoints.filter(is_silent).collect();
     ensure!(
         silent.is_empty(),
-        "the sentinels know less than the nodes, and these nodes return no topology: {}. Start them, or run \
+        "the sentinels are behind the nodes, and these nodes return no topology: {}. Start them, or run \
          `slotward cluster recover`",
         silent.join(", ")
     );
-    note(&format!("The sentinels know less than the nodes: their group is rebuilt from {node}."));
+    note(&format!("The sentinels are behind the nodes: their group is rebuilt from {node}."));
     if !dry_run {
         note(&execute::rebuild(access, node)?);
     }

@@ -1,4 +1,4 @@
-//! `slotward cluster recover`: gets a cluster back that does not recover by itself.
+//! `slotward cluster recover`: recovers a cluster that cannot heal itself.
 //!
 //! It takes a [survey], makes a [plan], shows what each step loses, and [executes](execute) the steps once they are confirmed.
 
@@ -20,17 +20,17 @@ use crate::access::Access;
 use plan::{Plan, Step};
 use survey::{Survey, Unreachable};
 
-/// Beyond `down-after-ms`: the time for an election or an automatic failover.
+/// Time allowed beyond `down-after-ms` for an election or an automatic failover.
 const GRACE: Duration = Duration::from_secs(3);
 const GRACE_MAX: Duration = Duration::from_secs(20);
-/// The wait is so many times longer while the cluster is likely to change by itself.
+/// Multiplier for the grace period while the cluster is likely to change by itself.
 const IN_FLUX_FACTOR: u32 = 3;
 const POLL: Duration = Duration::from_millis(200);
 
 /// The options of `recover`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Recover {
-    /// Carry out the plan without asking
+    /// Execute the plan without confirmation
     #[arg(long)]
     yes: bool,
     /// Print the steps and their results as one JSON document
@@ -38,7 +38,7 @@ pub(crate) struct Recover {
     json: bool,
 }
 
-/// What `--json` prints.
+/// The `--json` output.
 #[derive(Debug, Default, Serialize)]
 struct Report {
     /// Whether all shards serve at the end.
@@ -52,13 +52,16 @@ struct Report {
 struct Outcome {
     #[serde(flatten)]
     step: Step,
-    /// `None` if it was not carried out.
+    /// `None` if the step was not executed.
     result: Option<String>,
 }
 
-/// Plans a recovery and carries it out.
+/// Plans and executes a recovery.
 pub(crate) fn recover(access: &Access, options: &Recover) -> anyhow::Result<()> {
-    ensure!(access.is_told(), "which cluster? --cluster HOST:PORT names a node of it");
+    ensure!(
+        access.is_told(),
+        "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
+    );
     let mut recovery = Recovery { access, options, report: Report::default() };
     let outcome = recovery.run();
     if options.json {
@@ -128,7 +131,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// With `--json`, the standard output has the document only.
+    /// Prints to stdout, or to stderr with `--json`, which reserves stdout for the document.
     fn print(&self, text: &str) -> anyhow::Result<()> {
         if self.options.json {
             note(text);
@@ -151,7 +154,7 @@ fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
         let down_after = survey.status.as_ref().map_or(0, |status| status.timing.down_after_ms);
         let grace = (GRACE + Duration::from_millis(down_after)).min(GRACE_MAX);
         let grace = if plan.in_flux { grace * IN_FLUX_FACTOR } else { grace };
-        // The shard of a master that has only just ended still counts as serving.
+        // A shard whose master has only just died still counts as serving.
         let mut shards = survey.status.iter().flat_map(|status| &status.shards);
         let is_settled =
             shards.all(|shard| shard.members.first().is_none_or(|master| master.is_live()));
@@ -176,6 +179,6 @@ fn confirm() -> anyhow::Result<()> {
 
 /// Prints a line that is not part of the result.
 pub(super) fn note(text: &str) {
-    // A closed stream is no reason to stop.
+    // A closed stderr is not an error.
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -1,4 +1,4 @@
-//! From a survey to the steps of a recovery. No I/O happens here.
+//! Computes the recovery steps from a survey. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,10 +9,10 @@ use slotward_types::Slot;
 
 use super::survey::{Node, Probe, Ranges, Shard, Status, Survey, Unreachable};
 
-/// What answers, by address.
+/// Probe results by address.
 pub(super) type Probes = BTreeMap<String, Probe>;
 
-/// A node that a step concerns.
+/// A node affected by a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Target {
     pub(super) id: String,
@@ -26,12 +26,12 @@ pub(super) struct Heir {
     pub(super) slots: Ranges,
 }
 
-/// A lost shard's slots go to other nodes, without keys.
+/// Reassigns a lost shard's slots to other nodes, without their keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Recreation {
     pub(super) shard: String,
     pub(super) heirs: Vec<Heir>,
-    /// Spare nodes that become replicas of the first heir.
+    /// Spare nodes that become replicas of the first new owner.
     pub(super) replicas: Vec<Target>,
     /// The dead nodes, the master last.
     pub(super) forget: Vec<Target>,
@@ -49,7 +49,7 @@ pub(super) enum Action {
 pub(super) struct Step {
     #[serde(flatten)]
     pub(super) action: Action,
-    /// What it loses, as a sentence.
+    /// The step's data loss, as a sentence.
     pub(super) loses: String,
 }
 
@@ -120,7 +120,8 @@ pub(super) fn numbers(slots: &[(u16, u16)]) -> impl Iterator<Item = u16> {
     slots.iter().flat_map(|(first, last)| *first..=*last)
 }
 
-/// The next steps. A rebuild stands alone: what follows depends on the new group's view.
+/// Plans the next steps. A rebuild is planned on its own, since later steps depend on the new
+/// group's view.
 pub(super) fn plan(survey: &Survey) -> Plan {
     let mut plan = Plan::default();
     let Some((node, newest)) = survey.newest() else {
@@ -197,7 +198,7 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
     }
 }
 
-/// Whether what answers at this node's address may be this node.
+/// Whether the process at this node's address may be this node.
 fn runs(node: &Node, probes: &Probes) -> bool {
     let probe = probes.get(&node.address);
     probe.is_some_and(|probe| probe.id.as_ref().is_none_or(|id| *id == node.id))
@@ -210,7 +211,7 @@ pub(super) fn is_lost(shard: &Shard, probes: &Probes) -> bool {
         && !shard.members.iter().any(|node| runs(node, probes))
 }
 
-/// Whether another node has this one's address, which means that its folder is gone.
+/// Whether another node has this one's address, which means that its data directory is gone.
 pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool {
     let registered = status.nodes().filter(|other| other.address == node.address);
     let answering = probes.get(&node.address).and_then(|probe| probe.id.as_ref());
@@ -345,7 +346,7 @@ fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<Heir>, Ranges) 
     (heirs, to_ranges(rest.into_iter()))
 }
 
-/// Equal parts for the masters that serve slots.
+/// Splits slots evenly across the serving masters.
 fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<Heir> {
     let serving = status.shards.iter().filter(|shard| shard.serves() && !shard.slots.is_empty());
     let masters: Vec<&Node> = serving.filter_map(|shard| shard.members.first()).collect();

@@ -1,5 +1,5 @@
-//! The facts that a recovery is planned from: each node's stored topology, the sentinels' status, and what answers at the
-//! addresses of nodes that are down.
+//! The inputs of a recovery plan: each node's stored topology, the sentinels' status, and probes of
+//! the addresses of failed nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -17,17 +17,17 @@ use crate::client::{Client, ClientError};
 
 /// A node that takes longer for a local command counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Nodes that are asked at the same time.
+/// Maximum number of nodes queried concurrently.
 const CONCURRENCY: usize = 64;
 
-/// Slots, as first and last.
+/// Inclusive slot ranges.
 pub(super) type Ranges = Vec<(u16, u16)>;
 
 /// The reply to `SLOTWARD TOPOLOGY`.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct Stored {
     pub(super) version: u64,
-    /// The node's sentinels know less than it does.
+    /// Whether the node's topology is newer than its sentinels'.
     pub(super) ahead: bool,
     pub(super) quorum: bool,
     pub(super) nodes: Vec<Node>,
@@ -53,7 +53,7 @@ pub(super) struct Shard {
     pub(super) epoch: u64,
     pub(super) state: String,
     pub(super) slots: Ranges,
-    /// Slots that arrive key by key.
+    /// Slots being imported key by key.
     #[serde(default)]
     pub(super) importing: Vec<u16>,
     /// The master's id.
@@ -87,12 +87,13 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Whether the sentinels hear it. The connection of a node that hangs or has lost power stays open.
+    /// Whether the sentinels receive its heartbeats. The connection alone is not enough: it stays
+    /// open if a node hangs or loses power.
     pub(super) fn is_live(&self) -> bool {
         self.connected && self.state == "online"
     }
 
-    /// Where this command connects to it.
+    /// The address that this command connects to.
     pub(super) fn endpoint(&self, access: &Access) -> String {
         match (self.tls_port, host_port::split(&self.address)) {
             (Some(port @ 1..), Some((host, _))) if access.speaks_tls() => format!("{host}:{port}"),
@@ -125,38 +126,38 @@ impl Status {
     }
 }
 
-/// What answers at an address.
+/// The result of probing an address.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Probe {
-    /// Its id; `None` if it is no cluster node or refuses to say.
+    /// The node ID; `None` if it is not a cluster node or rejects the query.
     pub(super) id: Option<String>,
     pub(super) loading: bool,
-    /// It has no keys and no slots, and is no replica.
+    /// Whether it has no keys and no slots, and is not a replica.
     pub(super) empty: bool,
-    /// It knows no other node.
+    /// Whether it knows no other node.
     pub(super) alone: bool,
 }
 
-/// A node that could not be asked.
+/// A node that could not be queried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Unreachable {
     pub(crate) address: String,
     pub(crate) error: String,
 }
 
-/// All facts at one moment.
+/// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The nodes that have a topology, with their addresses.
     pub(super) stored: Vec<(String, Stored)>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) status: Option<Status>,
-    /// By address. Addresses where nothing answers are missing.
+    /// Probe results by address. Unreachable addresses are absent.
     pub(super) probes: BTreeMap<String, Probe>,
 }
 
 impl Survey {
-    /// Asks the named nodes and all that they know.
+    /// Queries the seed nodes and every node they know.
     pub(super) fn take(access: &Access) -> Survey {
         let mut survey = Survey::discover(access);
         let mut order: Vec<_> = survey.stored.iter().collect();
@@ -166,7 +167,7 @@ impl Survey {
         survey
     }
 
-    /// Only the stored topologies.
+    /// Collects only the stored topologies.
     fn discover(access: &Access) -> Survey {
         let mut survey = Survey::default();
         let mut next = access.named().to_vec();
@@ -212,27 +213,28 @@ impl Survey {
         self.status.as_ref().is_some_and(|status| stored.version > status.version)
     }
 
-    /// The node that knows most; the first of equals. Versions of a group that started from nothing do not count.
+    /// The node with the newest topology, the first on a tie. Versions from a group that restarted
+    /// empty do not count.
     pub(super) fn newest(&self) -> Option<&(String, Stored)> {
         let rank = |stored: &Stored| (stored.ahead || self.is_newer(stored), stored.version);
         self.stored.iter().rev().max_by_key(|(_, stored)| rank(stored))
     }
 
-    /// Why nodes could not be asked.
+    /// The errors of the unreachable nodes.
     pub(super) fn errors(&self) -> String {
         let errors: Vec<&str> = self.unreachable.iter().map(|node| node.error.as_str()).collect();
         errors.join("; ")
     }
 }
 
-/// The addresses of the named nodes and all that they know.
+/// The addresses of the seed nodes and of every node they know.
 pub(crate) fn addresses(access: &Access) -> Vec<String> {
     let Survey { stored, unreachable, .. } = Survey::discover(access);
     let stored = stored.into_iter().map(|(address, _)| address);
     stored.chain(unreachable.into_iter().map(|node| node.address)).collect()
 }
 
-/// Calls `ask` for all addresses, so that their timeouts do not add up.
+/// Runs `query` for all addresses concurrently, so that their timeouts do not add up.
 pub(crate) fn in_parallel<T: Send>(addresses: &[String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
     let batch = |batch: &[String]| {
         thread::scope(|scope| {
@@ -288,7 +290,7 @@ pub(super) fn status<'a>(
         let json = connect(access, address)?.text(&["SLOTWARD", "STATUS"])?;
         serde_json::from_str(&json).context("the status cannot be read")
     };
-    let mut outcome = Err(anyhow!("no node was asked"));
+    let mut outcome = Err(anyhow!("no node was queried"));
     for address in addresses {
         outcome = ask(address);
         if outcome.is_ok() {
@@ -298,7 +300,7 @@ pub(super) fn status<'a>(
     outcome
 }
 
-/// If shards are down: what answers at their members' addresses, and at those of possible spare nodes.
+/// If shards are down, probes the addresses of their members and of possible spare nodes.
 pub(super) fn probes(access: &Access, status: &Status) -> BTreeMap<String, Probe> {
     let down = status.shards.iter().filter(|shard| !shard.serves());
     let members: Vec<&Node> = down.flat_map(|shard| &shard.members).collect();

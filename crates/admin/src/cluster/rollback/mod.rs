@@ -1,4 +1,5 @@
-//! `slotward cluster rollback`: lists, replays and deletes the files in which nodes keep data that they had to discard.
+//! `slotward cluster rollback`: lists, replays and deletes rollback files, which hold data that
+//! nodes had to discard.
 
 mod replay;
 mod router;
@@ -27,7 +28,7 @@ use router::Router;
 /// The options of `rollback`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Rollback {
-    /// Send a file to the present masters: its name, HOST:PORT/NAME, or a local path
+    /// Replay a file on the current masters: its name, HOST:PORT/NAME, or a local path
     #[arg(long, value_name = "FILE", group = "action")]
     replay: Option<String>,
     /// Delete a file from its node: its name, or HOST:PORT/NAME
@@ -64,7 +65,10 @@ struct Listing {
 
 /// Lists, replays or deletes.
 pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()> {
-    ensure!(access.is_told(), "which cluster? --cluster HOST:PORT names a node of it");
+    ensure!(
+        access.is_told(),
+        "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
+    );
     if let Some(name) = &options.replay {
         return replay_file(access, name, options);
     }
@@ -96,7 +100,7 @@ impl Listing {
         let (mut listing, mut runs) = (Listing::default(), BTreeSet::new());
         for (address, answer) in addresses.into_iter().zip(answers) {
             match answer {
-                // A node may be named by another address than it announces.
+                // Deduplicate by run ID: a seed address may differ from the announced one.
                 Ok((run, files)) => {
                     if runs.insert(run) {
                         let at_node = |file| Listed { node: address.clone(), ..file };
@@ -124,9 +128,9 @@ impl Listing {
         match self.files.iter().filter(is_named).collect::<Vec<_>>()[..] {
             [file] => Ok(file),
             [] if self.unreachable.is_empty() => bail!("there is no rollback file '{name}'"),
-            [] => bail!("no node that answers has a rollback file '{name}': {}", self.errors()),
+            [] => bail!("no reachable node has a rollback file '{name}': {}", self.errors()),
             [first, ..] => {
-                bail!("several nodes have a file '{name}': name one as {}", full_name(first))
+                bail!("several nodes have a file '{name}': specify one as {}", full_name(first))
             }
         }
     }
@@ -162,7 +166,7 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
         true => None,
         false => {
             let listing =
-                Listing::take(access).with_context(|| format!("'{name}' is no local file"))?;
+                Listing::take(access).with_context(|| format!("'{name}' is not a local file"))?;
             Some(listing.find(name)?.clone())
         }
     };
@@ -176,7 +180,7 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
             }
         })
     };
-    // A damaged file is not applied in part.
+    // Check first, so that a damaged file is never partly applied.
     let mut summary = replay::check(format, open()?)
         .with_context(|| format!("{name} cannot be replayed, and nothing was sent"))?;
     if !options.dry_run {
@@ -200,7 +204,7 @@ fn destination(access: &Access, file: Option<&Listed>) -> anyhow::Result<Access>
     }
     ensure!(
         access.seen_topology()?.is_cluster,
-        "{node} is a cluster node, and --cluster names none"
+        "{node} is a cluster node, but --cluster does not point to a cluster"
     );
     Ok(access.clone())
 }

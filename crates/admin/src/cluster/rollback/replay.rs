@@ -18,9 +18,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Limits of one pipeline of keys.
 const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
-/// More messages are only counted.
+/// Maximum number of messages kept. Further failures are only counted.
 const MESSAGES_MAX: usize = 100;
-/// These would also hit what was written since, and name no slot to be routed by.
+/// These commands would also affect newer writes, and have no slot to route by.
 const NOT_REPLAYED: [&str; 3] = ["FLUSHALL", "FLUSHDB", "SWAPDB"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Format {
 pub(super) struct Summary {
     pub(super) total: u64,
     applied: u64,
-    /// Keys that were left as they are.
+    /// Keys that already existed and were left unchanged.
     existing: u64,
     expired: u64,
     /// Commands that are never replayed.
@@ -52,7 +52,7 @@ pub(super) struct Summary {
     /// Commands that were part of a slot move, which are not replayed either.
     slot_moves: u64,
     pub(super) failed: u64,
-    /// The first failed and skipped ones.
+    /// Messages for the first failed and skipped entries.
     messages: Vec<String>,
 }
 

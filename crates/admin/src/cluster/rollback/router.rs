@@ -11,9 +11,9 @@ use slotward_types::{Slot, slot_of};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// For one reply: a large value may take long.
+/// Timeout for one reply. A large value may take long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a request may be redirected or put off, as during a failover.
+/// Maximum time for redirects and retries of one request, for example during a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -73,7 +73,7 @@ pub(super) type Refusal = Option<String>;
 
 struct Connection {
     client: Client,
-    /// `None` if it is not known.
+    /// The selected database, if known.
     db: Option<u16>,
 }
 
@@ -153,7 +153,7 @@ impl Router {
         Ok(self.connections.get_mut(address).expect("inserted above"))
     }
 
-    /// Sends one request and waits for its outcome. It is repeated only if it certainly did not run.
+    /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
     pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<Refusal> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let (mut address, mut asking) = (self.owners[request.slot].clone(), false);

@@ -1,5 +1,5 @@
-//! The status of servers without sentinels of Slotward's, put together from what each of them tells: a node that decides for
-//! itself, and clusters and groups of Redis and Valkey.
+//! Builds the status of servers without Slotward sentinels by querying each node: standalone nodes,
+//! and Redis or Valkey clusters and groups.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use slotward_resp::info::field;
 
 use crate::access::Access;
 
-/// For one answer of a node.
+/// Timeout for one reply.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A document of the same form as a sentinel's, with what nodes know.
+/// Builds a status document in the sentinels' format from the nodes' own state.
 pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
     let mut topology = access.seen_topology()?;
     if topology.is_cluster {
@@ -86,7 +86,7 @@ fn member(access: &Access, address: &str) -> Value {
     })
 }
 
-/// Puts the shards that a node knows into the document of sentinels that know none.
+/// Merges a node's view of the shards into the status of sentinels that have none.
 pub(super) fn add_shards(document: &mut Value, mut of_node: Value) {
     let mut unassigned = document["unassigned"].as_array().cloned().unwrap_or_default();
     let shards = of_node["shards"].as_array_mut().into_iter().flatten();

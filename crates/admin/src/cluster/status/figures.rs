@@ -1,4 +1,5 @@
-//! What nodes tell of themselves, beside what their sentinels know: memory, keys, load, files, and why a link is down.
+//! Per-node statistics that the sentinels do not have: memory, keys, load, persistence and link
+//! errors.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +14,10 @@ use slotward_types::host_port;
 
 use crate::access::Access;
 
-/// How many nodes are asked at once.
+/// Maximum number of nodes queried concurrently.
 const AT_ONCE: usize = 32;
 
-/// The figures of a node. What it does not tell is absent.
+/// A node's statistics. Unreported values are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     /// Bytes in use.
@@ -25,26 +26,26 @@ pub(crate) struct Figures {
     pub(crate) memory_limit_bytes: Option<u64>,
     /// Keys in all databases.
     pub(crate) keys: Option<u64>,
-    /// Commands a second, lately.
+    /// Recent commands per second.
     pub(crate) ops_per_second: Option<u64>,
-    /// Keys that had to go for want of memory since the node started.
+    /// Keys evicted since the node started.
     pub(crate) evicted_keys: Option<u64>,
-    /// When a snapshot was last written, in Unix seconds.
+    /// Time of the last snapshot, in Unix seconds.
     pub(crate) last_save: Option<u64>,
-    /// Whether the last snapshot and the append-only log could be written.
+    /// Whether the last snapshot and AOF write succeeded.
     pub(crate) last_save_ok: Option<bool>,
-    /// The moment of the last backup that the node has heard of; 0 if there was none.
+    /// Time of the last backup reported to the node, or 0 if there was none.
     pub(crate) last_backup: Option<u64>,
-    /// Slots that are moved key by key here.
+    /// Number of slots being migrated key by key.
     pub(crate) open_slots: Option<u64>,
     /// Why the link to the master is down.
     pub(crate) link_error: Option<String>,
-    /// Why the node tells nothing.
+    /// The error, if the node could not be queried.
     pub(crate) silent: Option<String>,
 }
 
 impl Figures {
-    /// Reads what `INFO` says.
+    /// Parses `INFO`.
     fn of(info: &str) -> Figures {
         let number = |name| field(info, name).and_then(|text| text.parse::<u64>().ok());
         let keys = |line: &str| {
@@ -82,7 +83,7 @@ impl Figures {
     }
 }
 
-/// Adds the figures of every node to the document.
+/// Adds every node's statistics to the document.
 pub(super) fn add(document: &mut Value, access: &Access, patience: Duration) {
     let mut nodes = Vec::new();
     let address = |node: &Value| {

@@ -1,4 +1,4 @@
-//! `slotward cluster status`: how a cluster is, as its sentinels and nodes tell it.
+//! `slotward cluster status`: the cluster's state as reported by its sentinels and nodes.
 
 mod bare;
 mod figures;
@@ -30,15 +30,15 @@ pub(crate) struct Status {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
-    /// Show epochs, offsets, leases and ids, too
+    /// Also show epochs, offsets, leases and IDs
     #[arg(long)]
     wide: bool,
-    /// Go on, every so many seconds (1 if none are given), until interrupted
+    /// Refresh at this interval in seconds (default 1) until interrupted
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1")]
     watch: Option<f64>,
 }
 
-/// Prints the status, once or again and again.
+/// Prints the status once, or repeatedly with `--watch`.
 pub(crate) fn status(access: &Access, options: &Status) -> anyhow::Result<()> {
     let source = options.sentinels.source(access);
     let Some(seconds) = options.watch else { return print(&source, options) };

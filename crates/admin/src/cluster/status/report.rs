@@ -1,12 +1,12 @@
-//! The document that tells how a cluster is, as far as somebody here reads it.
+//! The parts of the cluster status document that the CLI reads.
 
 use serde::Deserialize;
 use slotward_types::host_port;
 
 use super::figures::Figures;
 
-/// What a sentinel says; it describes the document itself, `status.rs` in its crate. Fields
-/// that nobody here needs are passed over.
+/// A sentinel's status document, defined in `status.rs` of the sentinel crate. Unused fields are
+/// ignored.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Report {
     /// The address of the leader.
@@ -26,10 +26,10 @@ pub(crate) struct Report {
     pub(crate) shards: Vec<ShardReport>,
     /// Nodes in no shard.
     pub(crate) unassigned: Vec<NodeReport>,
-    /// Slots that go whole from one shard to another.
+    /// Slot moves in progress.
     #[serde(default)]
     pub(crate) moves: Vec<MoveReport>,
-    /// Whether there are sentinels of which none answers: then nodes have told this.
+    /// Whether sentinels are configured but none replies. The report then comes from the nodes.
     #[serde(default)]
     pub(crate) sentinels_silent: bool,
     /// Whether the sentinels know no shard although nodes own slots: then the shards come from the nodes.
@@ -40,12 +40,12 @@ pub(crate) struct Report {
 /// A sentinel, as one of them sees it.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct SentinelReport {
-    /// Where it serves.
+    /// Its client address.
     pub(crate) address: String,
-    /// Where nodes and sentinels reach it.
+    /// Its gRPC address, used by nodes and sentinels.
     #[serde(default)]
     pub(crate) grpc_address: String,
-    /// Whether it is silent.
+    /// Whether it is unreachable.
     pub(crate) down: bool,
     /// Whether it counts towards the majority.
     #[serde(default = "yes")]
@@ -57,46 +57,46 @@ pub(crate) struct SentinelReport {
 pub(crate) struct ShardReport {
     /// Its name.
     pub(crate) name: String,
-    /// How it is.
+    /// Its state.
     pub(crate) state: String,
     /// Its epoch.
     pub(crate) epoch: u64,
-    /// Its slots, as first and last.
+    /// Its slots, as inclusive ranges.
     pub(crate) slots: Vec<(u16, u16)>,
     /// Its nodes, the master first.
     pub(crate) members: Vec<NodeReport>,
-    /// Its last changes of master.
+    /// Its most recent failovers.
     #[serde(default)]
     pub(crate) takeovers: Vec<TakeoverReport>,
 }
 
-/// A change of a shard's master, and what it left behind.
+/// A change of a shard's master, and the writes lost in it.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TakeoverReport {
     /// Its epoch.
     pub(crate) epoch: u64,
-    /// Who was master.
+    /// The old master.
     pub(crate) from: String,
-    /// Who became it.
+    /// The new master.
     pub(crate) to: String,
-    /// Up to where both histories are the same.
+    /// The offset up to which both histories agree.
     pub(crate) taken: u64,
-    /// Where the old master's ended.
+    /// The old master's final offset.
     pub(crate) end: u64,
-    /// The difference.
+    /// The difference between `end` and `taken`.
     pub(crate) lost_bytes: u64,
-    /// Whether the old master itself said so.
+    /// Whether the old master itself confirmed `end`.
     pub(crate) exact: bool,
 }
 
-/// Slots on their way.
+/// A slot move in progress.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct MoveReport {
-    /// Which, as first and last.
+    /// The slots, as inclusive ranges.
     pub(crate) slots: Vec<(u16, u16)>,
-    /// The name of the shard that has them.
+    /// The source shard's name.
     pub(crate) from: String,
-    /// The name of the shard that gets them.
+    /// The target shard's name.
     pub(crate) to: String,
 }
 
@@ -105,36 +105,36 @@ pub(crate) struct MoveReport {
 pub(crate) struct NodeReport {
     /// Its id.
     pub(crate) id: String,
-    /// Where it serves.
+    /// Its client address.
     pub(crate) address: String,
     /// Its role.
     #[serde(default)]
     pub(crate) role: String,
-    /// How it is.
+    /// Its state.
     pub(crate) state: String,
-    /// Its link to its master.
+    /// The state of its replication link.
     pub(crate) link: Option<String>,
-    /// How far its history goes.
+    /// Its replication offset.
     pub(crate) offset: Option<u64>,
-    /// How much it lacks.
+    /// Its replication lag in bytes.
     pub(crate) lag: Option<u64>,
     /// Whether it accepts writes.
     pub(crate) serving: bool,
-    /// What is left of its lease.
+    /// The remaining time of its lease.
     pub(crate) lease_ms_left: u64,
     /// Whether it may be promoted.
     #[serde(default)]
     pub(crate) promotable: bool,
-    /// Whether it is in the cluster; one that is not yet, or no more, is nobody's concern.
+    /// Whether it is a cluster member. Nodes that have not joined or have left are ignored.
     #[serde(default = "yes")]
     pub(crate) met: bool,
     /// Its TLS port, if it has one.
     pub(crate) tls_port: Option<u16>,
-    /// How many files with discarded data it keeps. Older versions do not report it.
+    /// Number of rollback files. Older versions do not report it.
     pub(crate) rollback_files: Option<u64>,
     /// Whether it knows a newer topology than the sentinels. Older versions do not report it.
     pub(crate) ahead: Option<bool>,
-    /// What it tells of itself.
+    /// Statistics queried from the node itself.
     #[serde(flatten)]
     pub(crate) figures: Figures,
 }
@@ -144,7 +144,7 @@ fn yes() -> bool {
 }
 
 impl NodeReport {
-    /// Where to connect to it, with or without TLS.
+    /// The address to connect to, with or without TLS.
     pub(crate) fn endpoint(&self, tls: bool) -> String {
         match (host_port::split(&self.address), self.tls_port) {
             (Some((host, _)), Some(port @ 1..)) if tls => format!("{host}:{port}"),
@@ -169,14 +169,16 @@ impl Report {
         self.sentinels_silent || self.sentinels_empty || !self.sentinels.is_empty()
     }
 
-    /// Sorts reports of one cluster: the greatest has the newest topology. An empty sentinel's comes first, and at the
-    /// same version that of a sentinel that is cut off comes before the majority's.
+    /// Sort key for reports of one cluster: the greatest has the newest topology. An empty
+    /// sentinel's report ranks lowest, and at equal versions a partitioned sentinel's ranks below
+    /// the majority's.
     pub(crate) fn recency(&self) -> impl Ord + use<> {
         let has_group = !self.sentinels.is_empty();
         (!self.shards.is_empty(), has_group, self.version, self.no_quorum().is_none(), self.term)
     }
 
-    /// Why the sentinels cannot decide anything, if so. A leader that has lost its majority still names itself.
+    /// Returns why the sentinels have no quorum, if so. A leader that has lost its majority still
+    /// reports itself as leader.
     pub(crate) fn no_quorum(&self) -> Option<String> {
         if self.sentinels_silent {
             return Some("no sentinel answers".to_owned());
@@ -193,7 +195,7 @@ impl Report {
         (!self.sentinels.iter().any(leads)).then(|| "the sentinels have no leader".to_owned())
     }
 
-    /// The shards with data whose master accepts no writes, each with a sentence that says so.
+    /// The shards with data whose master accepts no writes, each with a description.
     pub(crate) fn without_master(&self) -> impl Iterator<Item = (&ShardReport, String)> {
         let has_data = |shard: &&ShardReport| self.slots_assigned == 0 || !shard.slots.is_empty();
         self.shards.iter().filter(has_data).filter_map(|shard| {
@@ -207,7 +209,7 @@ impl Report {
         })
     }
 
-    /// What needs an operator's attention, one line each, the worst first.
+    /// Returns the problems that need an operator's attention, one line each, most severe first.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut lines: Vec<String> = self.without_master().map(|(_, what)| what).collect();
         lines.extend(self.no_quorum().map(|why| format!("{why}: no failover is possible")));
@@ -237,12 +239,12 @@ impl Report {
         lines
     }
 
-    /// Whether every shard has a master that serves and replicas that could take its place.
+    /// Whether every shard has a serving master and promotable replicas.
     pub(crate) fn is_settled(&self) -> bool {
         self.unsettled().is_empty()
     }
 
-    /// Whom that is waited for, and how they are.
+    /// Lists the shards and nodes that are not settled yet, with their states.
     pub(crate) fn unsettled(&self) -> Vec<String> {
         let mut whom = Vec::new();
         if self.sentinels_silent {

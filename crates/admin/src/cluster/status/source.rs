@@ -1,4 +1,5 @@
-//! Whom to ask how a cluster is: its nodes, which ask their sentinels, or the sentinels themselves.
+//! Sources of the cluster status: the nodes, which relay to their sentinels, or the sentinels
+//! directly.
 
 use std::sync::mpsc;
 use std::thread;
@@ -15,23 +16,23 @@ use crate::access::{Access, HEADING};
 use crate::client::{Client, ClientError, any_bytes};
 use crate::cluster::PATIENCE;
 
-/// A node that stands still keeps an operator waiting only so long.
+/// Timeout for node statistics, so that a hung node delays the output only briefly.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long to wait for further answers once one has shards.
+/// Time to wait for further replies once one has shards.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Who is asked if nobody is named: what `slotward cluster up` starts.
+/// Default addresses: the processes that `slotward cluster up` starts.
 const DEFAULT: [&str; 4] =
     ["127.0.0.1:26379", "127.0.0.1:26380", "127.0.0.1:26381", "127.0.0.1:7000"];
 
-/// Sentinels, where these are to be asked and not the nodes.
+/// Options for querying sentinels directly instead of the nodes.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SentinelOptions {
-    /// Sentinels to ask, in place of the nodes of --cluster; the newest topology counts
+    /// Sentinels to query instead of the --cluster nodes; the newest topology wins
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = HEADING)]
     sentinels: Vec<String>,
-    /// The sentinels' password, if it is not that of --pass
+    /// The sentinels' password, if it differs from --pass
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -44,12 +45,12 @@ pub(crate) struct SentinelOptions {
 }
 
 impl SentinelOptions {
-    /// The sentinels that were named.
+    /// The addresses from `--sentinels`.
     pub(crate) fn named(&self) -> &[String] {
         &self.sentinels
     }
 
-    /// Whom these options and those of the command name.
+    /// Returns the source selected by `--sentinels`, `--cluster` or the defaults.
     pub(crate) fn source(&self, access: &Access) -> Source {
         let named = [&self.sentinels[..], access.named()].into_iter().find(|all| !all.is_empty());
         let addresses = named.map_or_else(|| DEFAULT.map(str::to_owned).to_vec(), <[_]>::to_vec);
@@ -66,16 +67,16 @@ impl SentinelOptions {
         Ok(client)
     }
 
-    /// The same, with these nodes if no sentinel is named.
+    /// Like `source`, but falls back to `nodes` if no sentinel is given.
     pub(crate) fn source_or(&self, access: &Access, nodes: Vec<String>) -> Source {
         self.source(&access.through(nodes))
     }
 }
 
-/// Who tells how a cluster is.
+/// A source of the cluster status.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
-    /// How nodes are spoken to.
+    /// Connection options for nodes.
     access: Access,
     sentinel_password: Option<String>,
     /// Nodes or sentinels.
@@ -90,20 +91,20 @@ struct Answer {
 }
 
 impl Source {
-    /// The same with these addresses.
+    /// Returns a copy with these addresses.
     pub(crate) fn at(&self, addresses: &[String]) -> Source {
         Source { addresses: addresses.to_vec(), ..self.clone() }
     }
 
-    /// What is known, from the first that answers within `patience`.
+    /// Returns the report of the first address that replies within `timeout`.
     ///
     /// # Errors
-    /// When none does; says why for each.
+    /// Fails if none does, listing each error.
     pub(crate) fn report(&self, patience: Duration) -> anyhow::Result<Report> {
         serde_json::from_value(self.document(patience)?).context("the status cannot be read")
     }
 
-    /// For whom one has to wait until every shard serves and could lose its master.
+    /// Lists what is pending before every shard serves and could survive a master failure.
     pub(crate) fn unsettled(&self) -> Vec<String> {
         match self.report(PATIENCE) {
             Ok(report) => report.unsettled(),
@@ -111,22 +112,22 @@ impl Source {
         }
     }
 
-    /// The document, with what each node tells of itself.
+    /// Returns the status document with every node's statistics.
     pub(super) fn whole_document(&self, patience: Duration) -> anyhow::Result<Value> {
         let mut document = self.newest_document(patience)?;
         figures::add(&mut document, &self.access, FIGURES_PATIENCE);
         Ok(document)
     }
 
-    /// The report with the newest topology among all that answer within `timeout`.
+    /// Returns the report with the newest topology among the replies within `timeout`.
     ///
     /// # Errors
-    /// When none does; says why for each.
+    /// Fails if there is no reply, listing each error.
     pub(crate) fn newest_report(&self, timeout: Duration) -> anyhow::Result<Report> {
         serde_json::from_value(self.newest_document(timeout)?).context("the status cannot be read")
     }
 
-    /// The same source with the address that has the newest topology first.
+    /// Moves the address with the newest topology to the front.
     pub(crate) fn newest_first(mut self, timeout: Duration) -> Source {
         if self.addresses.len() > 1
             && let Ok(newest) = self.newest(timeout)
@@ -141,7 +142,8 @@ impl Source {
         if !report.shards.is_empty() {
             return Ok(document);
         }
-        // The cluster is new, or this sentinel has lost its folder. A node of an older version relays any one answer.
+        // The cluster is new, or this sentinel has lost its data directory. Older nodes relay an
+        // arbitrary sentinel's reply.
         let sentinels = self.sentinels_of(&address, timeout).unwrap_or_default();
         if let Ok(other) = self.at(&sentinels).newest(timeout)
             && !other.report.shards.is_empty()
@@ -165,7 +167,7 @@ impl Source {
         Some(sentinel_addresses(reply.as_array()?.get(1)?.as_str()?).collect())
     }
 
-    /// Asks all addresses at once. Of equally new answers, that of the first address counts.
+    /// Queries all addresses concurrently. Among equally new replies, the first address wins.
     fn newest(&self, timeout: Duration) -> anyhow::Result<Answer> {
         let (sender, receiver) = mpsc::channel();
         for (index, address) in self.addresses.iter().cloned().enumerate() {
@@ -176,10 +178,12 @@ impl Source {
                     let report = report.context("the status cannot be read")?;
                     Ok(Answer { address, document, report })
                 });
-                // The receiver is gone if this answer is late.
+                // The receiver is gone if this reply is late.
                 let _ = sender.send((index, answer));
             };
-            thread::Builder::new().spawn(ask).context("a thread to ask for the status")?;
+            thread::Builder::new()
+                .spawn(ask)
+                .context("cannot spawn a thread to query the status")?;
         }
         drop(sender);
         let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
@@ -200,7 +204,7 @@ impl Source {
         answers.max_by_key(|answer| answer.report.recency()).ok_or_else(|| no_answer(&failures))
     }
 
-    /// The document as a sentinel has it.
+    /// Returns the raw status document from the first address that replies.
     fn document(&self, patience: Duration) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
         for address in &self.addresses {
@@ -212,12 +216,12 @@ impl Source {
         Err(no_answer(&failures))
     }
 
-    /// Who is asked, one after the other.
+    /// The addresses to query, in order.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// Asks a sentinel or a node, whichever is there. Each has its own command.
+    /// Sends `at_sentinel` or `at_node`, depending on what runs at the address.
     pub(crate) fn text(
         &self,
         address: &str,
@@ -238,11 +242,11 @@ impl Source {
         answer
     }
 
-    /// The status, of a sentinel or a node.
+    /// Fetches the status from a sentinel or a node.
     fn ask(&self, address: &str, patience: Duration) -> anyhow::Result<Value> {
         let question = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
         let answer = self.text(address, patience, &question.0, &question.1);
-        // Servers of others, nodes that decide for themselves, and nodes whose sentinels are gone.
+        // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         let alone = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
         if let Err(error) = &answer
             && is_refusal(error, &alone)
@@ -251,10 +255,11 @@ impl Source {
             document["sentinels_silent"] = is_refusal(error, &["NOQUORUM"]).into();
             return Ok(document);
         }
-        serde_json::from_str(&answer?).with_context(|| format!("{address} tells nonsense"))
+        serde_json::from_str(&answer?)
+            .with_context(|| format!("{address} returned an invalid status"))
     }
 
-    /// Logs in at a sentinel, which may know a password and no users.
+    /// Authenticates to a sentinel, which may have a password but no users.
     fn log_in(&self, client: &mut Client) -> Result<(), ClientError> {
         if let Some(password) = &self.sentinel_password {
             return client.call(&["AUTH", password]).map(drop);
@@ -268,16 +273,17 @@ impl Source {
 
 fn no_answer(failures: &[String]) -> anyhow::Error {
     let failures = failures.join("; ");
-    anyhow!("nobody tells how the cluster is: {failures}. --cluster HOST:PORT names a node of it")
+    anyhow!("cannot read the cluster's state: {failures}. Specify a node with --cluster HOST:PORT")
 }
 
-/// Where clients reach the sentinels of a node's `sentinels` setting, whose entries are `HOST:PORT[@GRPC_PORT]`.
+/// Extracts the client addresses from a `sentinels` setting, whose entries are
+/// `HOST:PORT[@GRPC_PORT]`.
 pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> {
     let address = |entry: &str| entry.split_once('@').map_or(entry, |(it, _)| it).to_owned();
     setting.split_whitespace().map(address)
 }
 
-/// Whether this is an error reply that begins with one of these.
+/// Whether this is an error reply with one of these prefixes.
 fn is_refusal(error: &ClientError, beginnings: &[&str]) -> bool {
     let ClientError::Refused(_, text) = error else { return false };
     beginnings.iter().any(|beginning| text.starts_with(beginning))

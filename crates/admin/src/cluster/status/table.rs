@@ -1,11 +1,11 @@
-//! The document as a table.
+//! Renders the status as a table.
 
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::figures::Figures;
 use super::report::{MoveReport, NodeReport, Report, ShardReport, TakeoverReport};
 
-/// A column: its title, whether it has numbers, and whether only the wide table has it.
+/// A column: its title, whether it is numeric, and whether it needs `--wide`.
 struct Column(&'static str, bool, bool);
 
 const COLUMNS: [Column; 15] = [
@@ -26,7 +26,7 @@ const COLUMNS: [Column; 15] = [
     Column("id", false, true),
 ];
 
-/// All of it, at this moment in Unix seconds.
+/// Renders the report. `now` is in Unix seconds.
 pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
@@ -64,7 +64,7 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
     format!("{table}\n{lines}{shards} {plural}, {slots} slots; {}", group(report))
 }
 
-/// What does not fit into a cell.
+/// Returns the notes printed below the table.
 fn notes(report: &Report, now: u64) -> Vec<String> {
     let mut lines = Vec::new();
     for node in report.nodes() {
@@ -73,7 +73,7 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
             lines.push(format!("{}: the link to its master is down: {why}", node.address));
         }
         if let Some(why) = silent.as_ref().filter(|_| node.state == "online") {
-            lines.push(format!("{}: tells nothing of itself: {why}", node.address));
+            lines.push(format!("{}: no statistics: {why}", node.address));
         }
         if let Some(count @ 1..) = open_slots {
             lines.push(format!("{}: slots moved key by key: {count}", node.address));
@@ -92,7 +92,7 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
     lines
 }
 
-/// What the shard's last change of master left behind, in one line.
+/// Summarises the shard's last failover and its data loss in one line.
 fn last_failover(shard: &ShardReport) -> Option<String> {
     let TakeoverReport { epoch, from, to, taken, end, lost_bytes, exact } =
         shard.takeovers.last()?;
@@ -113,7 +113,7 @@ fn last_failover(shard: &ShardReport) -> Option<String> {
     Some(format!("{name}: last failover, epoch {epoch}, {from} to {to}: {lost}"))
 }
 
-/// The shard's name, and what is wrong with it.
+/// The shard's name, with its state unless that is `ok`.
 fn named(shard: &ShardReport) -> String {
     match shard.state.as_str() {
         "ok" => shard.name.clone(),
@@ -155,7 +155,7 @@ fn about_node(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     ]
 }
 
-/// So many bytes in a unit that leaves few digits.
+/// Formats a byte count compactly.
 fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let unit = (0..UNITS.len() - 1).find(|unit| count >> (10 * unit) < 1024).unwrap_or(4);
@@ -165,7 +165,7 @@ fn bytes(count: u64) -> String {
     }
 }
 
-/// A time in its largest unit.
+/// Formats a duration in its largest unit.
 fn duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -175,7 +175,7 @@ fn duration(seconds: u64) -> String {
     }
 }
 
-/// Enough of an id to tell nodes apart.
+/// Abbreviates a node ID.
 fn short(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
@@ -194,7 +194,7 @@ fn slot_ranges(slots: &[(u16, u16)]) -> String {
 
 fn group(report: &Report) -> String {
     if report.sentinels_silent {
-        return "no sentinel answers: no master can be replaced, and nothing changed".to_owned();
+        return "no sentinel answers: no failover or topology change is possible".to_owned();
     }
     if report.sentinels.is_empty() {
         return report.no_quorum().unwrap_or_else(|| "no sentinels".to_owned());

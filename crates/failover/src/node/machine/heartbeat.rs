@@ -7,11 +7,11 @@ use super::{Acting, NodeMachine};
 use crate::message::{Heartbeat, History, LeasePing, LinkState, ToSentinel};
 use crate::node::{DataPlane, NodeEffect};
 
-/// How many heartbeats are remembered for their acknowledgements.
+/// Maximum number of sent heartbeats kept for matching acknowledgements.
 const SENT_MAX: usize = 256;
 
 impl NodeMachine {
-    /// A heartbeat goes out as soon as a new master has executed a write: so the sentinels know the moment.
+    /// Triggers a heartbeat on a new master's first write, so that the sentinels can timestamp it.
     pub(super) fn notice_first_write(&mut self, now: Millis, data: DataPlane) {
         if self
             .first_write

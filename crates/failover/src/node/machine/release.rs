@@ -1,4 +1,4 @@
-//! How a node becomes a plain server when its group is released.
+//! Turns a node into a plain server when its group is released.
 
 use slotward_topology::{NodeKind, Released};
 use slotward_types::Millis;
@@ -7,14 +7,14 @@ use super::{Acting, NodeMachine};
 use crate::node::NodeEffect;
 
 impl NodeMachine {
-    /// How the group that this node registers for was released, if it was.
+    /// The release record of this node's group, if any.
     pub(super) fn released(&self) -> Option<&Released> {
         let NodeKind::Plain { group } = &self.config.registration.kind else { return None };
         self.topology.as_ref()?.unmanaged.released.get(group)
     }
 
-    /// Whether another node is to register first: the group is being taken over anew, and this one comes back from a
-    /// shard that is gone. The first to register is the master.
+    /// Whether another node must register first: the group is being taken over again, and this
+    /// node's state is from a removed shard. The first node to register becomes master.
     pub(super) fn comes_back_too_early(&self) -> bool {
         let (NodeKind::Plain { group }, Some(topology)) =
             (&self.config.registration.kind, &self.topology)
@@ -25,8 +25,9 @@ impl NodeMachine {
         topology.unmanaged.claimed.contains(group) && self.config.state.shard.is_some_and(is_gone)
     }
 
-    /// From here on nobody is promoted, so the last master needs no lease. One that serves goes on without a pause;
-    /// one that was promoted and has not served yet waits for its own promises first (rule 6), and makes no new ones.
+    /// Leaves the released group. No more promotions can happen, so the last master needs no lease.
+    /// A serving master continues without a pause. One that has not served since its promotion
+    /// first waits for its own promises to expire (rule 6), and makes no new ones.
     pub(super) fn leave(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let Some(released) = self.released().cloned() else { return };
         let is_master =
@@ -35,7 +36,7 @@ impl NodeMachine {
             self.halt(effects);
             return;
         }
-        // The shell answers what was executed under the lease before it gives that up.
+        // The I/O layer replies to the commands executed under the lease before giving it up.
         self.announced = None;
         self.acting = Acting::Released;
         effects.push(NodeEffect::Release(released));
@@ -95,7 +96,7 @@ mod tests {
         }
     }
 
-    /// The second node, in a group whose master is this one.
+    /// Test fixture: node 2, in a group with the given master.
     struct Case(NodeMachine, Topology, u64);
 
     impl Case {
@@ -116,7 +117,7 @@ mod tests {
             case
         }
 
-        /// What the node is to do, once what it persists is on disk.
+        /// Processes an event, acknowledges any `Persist`, and returns the effects.
         fn step(&mut self, event: NodeEvent) -> Vec<NodeEffect> {
             let mut effects = Vec::new();
             self.0.step(Millis(self.2), DATA, event, &mut effects);
@@ -135,7 +136,7 @@ mod tests {
             self.step(NodeEvent::FromSentinel(SentinelId(1), topology))
         }
 
-        /// The group is released with this node as its master.
+        /// Releases the group with the given master.
         fn release(&mut self, master: u8) -> Released {
             let member = run(master);
             let master = FormerMaster { member, host: "h".to_owned(), port: 7000, tls_port: 0 };

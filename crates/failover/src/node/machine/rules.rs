@@ -1,4 +1,4 @@
-//! What the rules (docs/failover.md) ask of a node, each condition by itself. Bugs that simulations plant are here.
+//! A node's safety rules (docs/internals/failover.md), one predicate each, with their planted bugs.
 
 use slotward_topology::Shard;
 use slotward_types::{Epoch, Millis};
@@ -9,19 +9,19 @@ use crate::node::NodeEffect;
 use crate::plant::{Plant, planted};
 
 impl NodeMachine {
-    /// Rule 1: whether what is to be kept is on disk.
+    /// Rule 1: whether the current state is durable.
     pub(super) fn is_kept(&self) -> bool {
         self.durable == self.wanted || planted(Plant::EpochNotDurable)
     }
 
-    /// Rule 4: a restarted master is not the master, whatever the topology calls its node.
+    /// Rule 4: a restarted master is not the master, even if the topology still names its node id.
     pub(super) fn is_master_of(&self, shard: &Shard) -> bool {
         shard.master == self.member()
             || (planted(Plant::RestartedMasterGoesOn) && shard.master.node == self.me())
     }
 
-    /// Rule 6: when this node's own promises to masters before `epoch` have run out. A node that has started may have
-    /// promised anything in its run before (rule 2).
+    /// Rule 6: the expiry time of this node's promises to masters before `epoch`. After a restart,
+    /// assumes that the previous incarnation made a promise just before exiting (rule 2).
     pub(super) fn promises_end(&self, epoch: Epoch) -> Millis {
         let is_waived = self.shard().is_some_and(|shard| shard.waived);
         let known = self.promises.iter().filter(|(at, _)| binds(**at, epoch, is_waived));
@@ -30,7 +30,7 @@ impl NodeMachine {
         if self.may_have_promised() { known.max(at_start) } else { known }
     }
 
-    /// Rule 2: whether there was a run before this one that followed a master.
+    /// Rule 2: whether a previous incarnation may have followed a master.
     fn may_have_promised(&self) -> bool {
         self.config.state.shard.is_some()
             && !planted(Plant::ReplicaStartsFree)
@@ -42,13 +42,13 @@ impl NodeMachine {
         self.wanted == state || planted(Plant::ConsentWithdrawn)
     }
 
-    /// Rule 7: whether this node has promised a newer epoch than the shard's, and so waits for that.
+    /// Rule 7: whether this node has promised an epoch newer than the shard's and must wait for it.
     pub(super) fn awaits_newer(&self, shard: &Shard) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn) && shard.master == self.member();
         self.wanted.shard == Some(shard.id) && self.wanted.epoch > shard.epoch && !withdrawn
     }
 
-    /// Whether this is news, and to be kept.
+    /// Whether `state` is new and must be persisted.
     pub(super) fn has_to_keep(&self, state: NodeState) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn)
             && self.wanted.shard == state.shard
@@ -56,7 +56,8 @@ impl NodeMachine {
         self.wanted != state && !withdrawn
     }
 
-    /// Rule 8: a replica acknowledges for itself. A broken one does so in the name of all others, too.
+    /// Rule 8: a replica acknowledges only for itself. The planted bug also acknowledges for all
+    /// other replicas.
     pub(super) fn plant_acks_of_others(&self, ack: LeaseAck, effects: &mut Vec<NodeEffect>) {
         if !planted(Plant::HeadSpeaksForChain) {
             return;

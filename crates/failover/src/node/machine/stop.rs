@@ -1,4 +1,4 @@
-//! How a node leaves its shard in order.
+//! Graceful shutdown of a shard member.
 
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis};
@@ -8,31 +8,31 @@ use crate::entry::Entry;
 use crate::message::{FailoverMode, FailoverRequest, ToSentinel};
 use crate::node::{NodeEffect, ProposalId};
 
-/// How long a replica that is to stop waits until it is out of the in-sync set.
+/// Maximum time that a stopping replica waits to be removed from the in-sync set.
 const STEP_BACK_WAIT: Millis = Millis(1000);
 
-/// A graceful stop under way.
+/// A graceful shutdown in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopping {
     pub(super) began: Millis,
-    /// What the sentinels were last asked for, and when.
+    /// The last request sent to the sentinels, and its time.
     pub(super) asked: Option<(Before, Millis)>,
 }
 
-/// What a node that is to stop waits for.
+/// The step that must complete before the node can stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Before {
     /// Nothing.
     Nothing,
-    /// Its successor: it is a master, or was one a moment ago and has consented.
+    /// Promotion of a successor. The node is a master, or has just consented to the handover.
     HandOver(ShardId, Epoch),
-    /// To be out of the in-sync set.
+    /// Removal from the in-sync set.
     StepBack,
 }
 
 impl NodeMachine {
-    /// A graceful stop: a master with a successor hands over first, a replica steps back; then, or
-    /// when that has taken too long, the process may end.
+    /// Drives a graceful shutdown: a master with a successor hands over, and a replica leaves the
+    /// in-sync set. The process may exit after that, or on timeout.
     pub(super) fn stop(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let Some(stopping) = self.stopping.filter(|_| !self.stopped) else { return };
         let patience = Millis(self.timing.heartbeat.0 * 5);
@@ -40,8 +40,8 @@ impl NodeMachine {
         let asked = |(what, at)| what == before && now.since(at) < patience;
         let ask = match before {
             Before::Nothing => {
-                // No lease is announced to the data plane any more; it gives up the one it has
-                // with the stop.
+                // Stop announcing leases. The data plane gives up its current lease as part of
+                // stopping.
                 self.announced = None;
                 self.stopped = true;
                 effects.push(NodeEffect::Stop);
@@ -73,7 +73,7 @@ impl NodeMachine {
             return if listed && reachable { Before::StepBack } else { Before::Nothing };
         }
         let successor = match &self.acting {
-            // Without most of the sentinels nobody could be promoted.
+            // A promotion requires a majority of sentinels.
             Acting::Master(master) => {
                 self.sentinels.len() >= self.majority()
                     && master.has_successor(now, topology, shard)

@@ -1,4 +1,4 @@
-//! When a move begins, and what ends it.
+//! Tests for starting, committing and cancelling slot moves.
 
 use std::collections::BTreeSet;
 
@@ -113,7 +113,7 @@ fn a_commit_changes_the_owner() {
     let twice = log.commit(1, A, B);
     assert_eq!(log.apply(twice), Err(Rejected::UnknownMove(MoveId(1))));
 
-    // Half of them move on: those have not arrived by the first move any more.
+    // Half of the slots move again, and leave the first move's arrival record.
     log.ok(log.begin(ranges(10, 14), B, A));
     log.ok(log.commit(2, B, A));
     assert_eq!(log.0.moves.arrived_at(MoveId(1), B), Some(&ranges(15, 19)));
@@ -166,7 +166,7 @@ fn what_cannot_begin() {
         (
             "where they are",
             begin(ranges(0, 0), A, a, A, a),
-            Rejected::Refused("the slots are there already".into()),
+            Rejected::Refused("the target already owns the slots".into()),
         ),
         (
             "nothing",
@@ -231,7 +231,7 @@ fn a_commit_names_id_epochs_and_the_targets_master() {
 #[test]
 fn a_shard_that_received_slots_has_served() {
     let mut log = Log::new();
-    // C exists only as somebody's master: it has two members and no data.
+    // C was created by `CLUSTER REPLICATE`: it has two members and no data.
     let (c, replica) = (run(5), run(6));
     assert_eq!((log.0.shards[&C].master, log.0.shards[&C].phase), (c, Phase::New));
     log.ok(log.begin(ranges(0, 0), A, C));

@@ -1,20 +1,20 @@
-//! An element of an array, lent.
+//! Borrowed array elements.
 
 use crate::collections::Item;
 
-/// An element as an array lends it. Numbers are kept as such, so that sums need no parsing.
+/// A borrowed array element. Numbers are stored in binary form, so sums need no parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArrayElement<'a> {
-    /// The decimal text of this number.
+    /// An integer, representing its decimal string.
     Int(i64),
-    /// A number with a point.
+    /// A fixed-point decimal.
     Decimal(Decimal),
-    /// Any other text.
+    /// Any other string.
     Bytes(&'a [u8]),
 }
 
 impl ArrayElement<'_> {
-    /// Calls with the text.
+    /// Calls `with` on the element's string form.
     pub fn with_bytes<R>(self, with: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             ArrayElement::Int(number) => with(itoa::Buffer::new().format(number).as_bytes()),
@@ -23,13 +23,13 @@ impl ArrayElement<'_> {
         }
     }
 
-    /// A copy of the text.
+    /// Returns a copy of the string form.
     pub fn to_vec(self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }
 
-    /// How many bytes the text has.
-    #[expect(clippy::len_without_is_empty, reason = "an empty element is an element like others")]
+    /// Length of the string form in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "empty elements are not special")]
     pub fn len(self) -> usize {
         match self {
             ArrayElement::Bytes(bytes) => bytes.len(),
@@ -47,8 +47,8 @@ impl<'a> From<Item<'a>> for ArrayElement<'a> {
     }
 }
 
-/// A number with a point, as people write it: no exponent, at least one digit on either side of the
-/// point, at most 17 in all, no superfluous zero before it.
+/// A fixed-point decimal in plain notation: no exponent, at least one digit on each side of the
+/// point, at most 17 digits in total, and no redundant leading zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Decimal {
     digits: i64,
@@ -56,9 +56,9 @@ pub struct Decimal {
 }
 
 impl Decimal {
-    /// Most digits in all.
+    /// Maximum total number of digits.
     const DIGITS_MAX: usize = 17;
-    /// Integers up to here are doubles.
+    /// Integers up to this value are exactly representable as `f64`.
     const EXACT_MAX: u64 = 1 << 53;
 
     pub(super) const fn new(digits: i64, places: u8) -> Decimal {
@@ -70,12 +70,12 @@ impl Decimal {
         self.digits
     }
 
-    /// How many of them stand behind the point: 1..=16.
+    /// Number of decimal places: 1..=16.
     pub(super) const fn places(self) -> u8 {
         self.places
     }
 
-    /// The number whose text this is.
+    /// Parses `text`, if it has the required notation.
     pub(super) fn parse(text: &[u8]) -> Option<Decimal> {
         let (negative, digits) = match text {
             [b'-', rest @ ..] => (true, rest),
@@ -98,7 +98,7 @@ impl Decimal {
         for &byte in whole.iter().chain(fraction) {
             number = number * 10 + i64::from(byte.checked_sub(b'0').filter(|digit| *digit <= 9)?);
         }
-        // There is no negative zero among integers.
+        // An integer cannot represent negative zero.
         if negative && number == 0 {
             return None;
         }
@@ -112,7 +112,7 @@ impl Decimal {
             // Both are exact, so that the quotient is rounded once.
             return self.digits as f64 / 10f64.powi(i32::from(self.places));
         }
-        self.to_string().parse().expect("digits with a point are a double")
+        self.to_string().parse().expect("a decimal parses as f64")
     }
 }
 

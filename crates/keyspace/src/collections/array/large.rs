@@ -1,5 +1,5 @@
-//! An array of any size: slices in a tree by their number, so that giant indexes cost no more than
-//! small ones.
+//! The large array encoding: a B-tree of slices keyed by slice number, so huge indexes cost no more
+//! than small ones.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -8,22 +8,22 @@ use super::element::ArrayElement;
 use super::slice::{SLICE_SIZE, Slice};
 use super::word::Word;
 
-/// What the tree takes for a slice: its number and the slice in nodes that are two thirds full.
+/// Estimated tree memory per slice: key and value, in nodes that are two thirds full.
 const SLICE_BYTES: usize = (8 + size_of::<Slice>()) * 3 / 2;
 
-/// See the module.
+/// An array stored as a tree of slices.
 #[derive(Debug, Default)]
 pub(super) struct Large {
     slices: BTreeMap<u64, Slice>,
     count: u64,
-    /// Memory behind the slices and their elements.
+    /// Heap bytes owned by the slices and their elements.
     bytes: usize,
 }
 
 impl Clone for Large {
     fn clone(&self) -> Large {
         let slices = self.slices.clone();
-        // A copy reserves what it needs, not what the original has.
+        // A clone does not inherit the original's spare capacity.
         let bytes = slices.values().map(|slice| slice.own_bytes() + slice.text_bytes()).sum();
         Large { slices, count: self.count, bytes }
     }
@@ -38,7 +38,7 @@ impl Large {
         self.count
     }
 
-    /// The highest index that has an element.
+    /// The highest occupied index.
     pub(super) fn last(&self) -> Option<u64> {
         let (number, slice) = self.slices.last_key_value()?;
         Some(number * SLICE_SIZE + u64::from(slice.last()))
@@ -57,7 +57,7 @@ impl Large {
         self.slices.get(&number)?.get(offset)
     }
 
-    /// Puts an element at an index; the one that was there.
+    /// Sets the element at `index` and returns the previous one.
     pub(super) fn set(&mut self, index: u64, word: Word) -> Option<Word> {
         let (number, offset) = place_of(index);
         self.bytes += word.heap_bytes();
@@ -76,7 +76,7 @@ impl Large {
         old
     }
 
-    /// Takes the element at an index out.
+    /// Removes and returns the element at `index`.
     pub(super) fn remove(&mut self, index: u64) -> Option<Word> {
         let (number, offset) = place_of(index);
         let slice = self.slices.get_mut(&number)?;
@@ -95,7 +95,7 @@ impl Large {
         Some(word)
     }
 
-    /// Removes the elements from one index to another. How many there were.
+    /// Removes the elements in `low..=high` and returns their count.
     pub(super) fn remove_range(&mut self, low: u64, high: u64) -> u64 {
         let ((first, low_offset), (last, high_offset)) = (place_of(low), place_of(high));
         let (mut removed, mut text_bytes) = (0, 0);
@@ -123,7 +123,7 @@ impl Large {
         removed
     }
 
-    /// Hands every element between two indexes to `visit`, in ascending or descending order.
+    /// Calls `visit` on each element in `low..=high`, in ascending or descending order.
     pub(super) fn visit<'s>(
         &'s self,
         low: u64,
@@ -144,7 +144,7 @@ impl Large {
         if descending { slices.rev().try_for_each(one) } else { slices.try_for_each(&mut one) }
     }
 
-    /// The memory that it should say it takes, counted anew.
+    /// Recomputes the expected memory usage from scratch.
     #[cfg(test)]
     pub(super) fn bytes_counted(&self) -> usize {
         let of = |slice: &Slice| slice.own_bytes() + slice.text_bytes();

@@ -1,8 +1,8 @@
-//! Arrays: texts at indexes of 64 bits, most of which have none.
+//! Sparse arrays of strings with 64-bit indexes.
 //!
 //! A small array is one packed sequence of indexes and elements. A large one is a tree of slices of
-//! 4096 indexes each, in which numbers and short texts take eight bytes or less ([`word`]); it never
-//! becomes small again. Beside its elements an array remembers where the last one was appended.
+//! 4096 indexes each, in which numbers and short strings take at most eight bytes ([`word`]); it is
+//! never converted back. An array also stores the index of the last append.
 
 mod element;
 mod large;
@@ -22,7 +22,7 @@ use large::Large;
 use slice::SLICE_SIZE;
 use word::Word;
 
-/// What a small array may have at most.
+/// Limits of the small encoding.
 const SMALL_COUNT_MAX: usize = 64;
 const SMALL_BYTES_MAX: usize = 1024;
 
@@ -30,7 +30,7 @@ const SMALL_BYTES_MAX: usize = 1024;
 #[derive(Debug, Clone)]
 pub struct Array {
     form: Form,
-    /// Where the last element was appended; `NOWHERE` if none was.
+    /// Index of the last append, or `NO_CURSOR`.
     cursor: u64,
 }
 
@@ -38,28 +38,28 @@ const NOWHERE: u64 = u64::MAX;
 
 #[derive(Debug, Clone)]
 enum Form {
-    /// Indexes in ascending order, each with its element behind it. An index is packed as the
-    /// `i64` that has the same bits.
+    /// Index/element pairs in ascending index order. An index is bit-cast to `i64` for packing.
     Small(Pack),
     Large(Box<Large>),
 }
 
-/// What is known about how an array is kept.
+/// Statistics on an array's storage layout.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ArrayLayout {
-    /// Slices that have elements.
+    /// Number of non-empty slices.
     pub slices: u64,
-    /// Indexes that a slice covers.
+    /// Number of indexes per slice.
     pub slice_size: u64,
-    /// Slices with a place for every index from their first element to their last.
+    /// Number of dense slices, which have a cell for every index from their first element to their
+    /// last.
     pub dense_slices: u64,
-    /// Places in these, on average.
+    /// Average number of cells per dense slice.
     pub dense_size: f64,
-    /// The part of these places that is taken.
+    /// Fraction of those cells that are occupied.
     pub dense_fill: f64,
-    /// Slices that are lists of their elements.
+    /// Number of sparse slices, which store a list of their elements.
     pub sparse_slices: u64,
-    /// Elements in these, on average.
+    /// Average number of elements per sparse slice.
     pub sparse_size: f64,
 }
 
@@ -70,9 +70,9 @@ impl Default for Array {
 }
 
 impl Array {
-    /// The highest index. The one behind it is the length of an array that has it.
+    /// Maximum index, chosen so that the length (index + 1) fits in a `u64`.
     pub const INDEX_MAX: u64 = u64::MAX - 1;
-    /// Longest element.
+    /// Maximum element size.
     pub const ELEMENT_BYTES_MAX: usize = 1 << 30;
 
     /// An empty array.
@@ -80,7 +80,7 @@ impl Array {
         Array { form: Form::Small(Pack::new()), cursor: NOWHERE }
     }
 
-    /// How many indexes have an element.
+    /// Number of occupied indexes.
     pub fn count(&self) -> u64 {
         match &self.form {
             Form::Small(pack) => pack.len() as u64 / 2,
@@ -93,7 +93,7 @@ impl Array {
         self.count() == 0
     }
 
-    /// The highest index that has an element, and one.
+    /// The highest occupied index plus one.
     pub fn len(&self) -> u64 {
         let last = match &self.form {
             Form::Small(pack) => Places(pack).last().map(|(index, _)| index),
@@ -113,13 +113,13 @@ impl Array {
         }
     }
 
-    /// Puts a text at an index. Whether there was none before.
+    /// Sets the element at `index`. Returns `true` if the index was vacant.
     ///
     /// # Panics
-    /// Beyond [`Array::INDEX_MAX`] and [`Array::ELEMENT_BYTES_MAX`].
+    /// If [`Array::INDEX_MAX`] or [`Array::ELEMENT_BYTES_MAX`] is exceeded.
     pub fn set(&mut self, index: u64, text: &[u8]) -> bool {
-        assert!(index <= Array::INDEX_MAX, "an array has no index {index}");
-        assert!(text.len() <= Array::ELEMENT_BYTES_MAX, "an element of {} bytes", text.len());
+        assert!(index <= Array::INDEX_MAX, "array index {index} out of range");
+        assert!(text.len() <= Array::ELEMENT_BYTES_MAX, "element too large: {} bytes", text.len());
         if let Form::Small(pack) = &mut self.form {
             let pair = [Item::Int(index as i64), Item::of(text)];
             let place = Places(pack).find(index);
@@ -136,7 +136,7 @@ impl Array {
         self.large().set(index, Word::new(text)).is_none()
     }
 
-    /// Removes the element at an index. Whether there was one.
+    /// Removes the element at `index`. Returns whether it existed.
     pub fn remove(&mut self, index: u64) -> bool {
         match &mut self.form {
             Form::Small(pack) => {
@@ -150,9 +150,9 @@ impl Array {
         }
     }
 
-    /// Removes the elements from one index to another, both included. How many there were.
+    /// Removes the elements in `low..=high` and returns their count.
     pub fn remove_range(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "a range from {low} to {high}");
+        assert!(low <= high, "invalid range from {low} to {high}");
         match &mut self.form {
             Form::Small(pack) => {
                 let begin = Places(pack).find(low).unwrap_or_else(|at| at);
@@ -165,8 +165,8 @@ impl Array {
         }
     }
 
-    /// Hands the elements from one index to another, both included, to `visit` until it breaks: in
-    /// ascending order, or in descending order if `from` is the higher index.
+    /// Calls `visit` on the elements between `from` and `to` inclusive until it breaks. The order
+    /// is descending if `from > to`.
     pub fn visit<'s>(
         &'s self,
         from: u64,
@@ -191,7 +191,7 @@ impl Array {
         }
     }
 
-    /// Hands all elements to `visit`, in ascending order.
+    /// Calls `visit` on all elements in ascending order.
     pub fn each<'s>(&'s self, mut visit: impl FnMut(u64, ArrayElement<'s>)) {
         let _ = self.visit(0, Array::INDEX_MAX, &mut |index, element| {
             visit(index, element);
@@ -201,37 +201,37 @@ impl Array {
 
     // --- appending
 
-    /// Where the last element was appended, if one was.
+    /// Index of the last append, if any.
     pub fn cursor(&self) -> Option<u64> {
         (self.cursor != NOWHERE).then_some(self.cursor)
     }
 
-    /// Sets where the last element was appended.
+    /// Sets the index of the last append.
     ///
     /// # Panics
-    /// Beyond [`Array::INDEX_MAX`].
+    /// If `cursor` exceeds [`Array::INDEX_MAX`].
     pub fn set_cursor(&mut self, cursor: Option<u64>) {
-        assert!(cursor.is_none_or(|at| at <= Array::INDEX_MAX), "an array has no index {cursor:?}");
+        assert!(cursor.is_none_or(|at| at <= Array::INDEX_MAX), "cursor {cursor:?} out of range");
         self.cursor = cursor.unwrap_or(NOWHERE);
     }
 
-    /// Where the next element is to be appended; `None` behind the highest index.
+    /// Index of the next append; `None` if it would exceed the maximum.
     pub fn next_index(&self) -> Option<u64> {
         let next = self.cursor().map_or(0, |at| at + 1);
         (next <= Array::INDEX_MAX).then_some(next)
     }
 
-    /// Makes the array a ring of `size` places: if its length is another, as many of the last
-    /// elements without a gap as fit are moved to its beginning, in their order, and the others go.
+    /// Turns the array into a ring buffer of capacity `size`. On a resize, the newest contiguous
+    /// elements that fit move to the front, in order, and the rest are dropped.
     ///
     /// # Panics
     /// When `size` is 0.
     pub fn make_ring(&mut self, size: u64) {
-        assert!(size > 0, "a ring of no places");
+        assert!(size > 0, "ring size must be nonzero");
         let len = self.len();
         let next = self.cursor().map(|at| at + 1);
-        // A ring that has not been filled yet is a shorter array, and continues as it is; one that
-        // was filled and has begun anew must be unrolled before it can grow.
+        // A partly filled ring is just a shorter array and needs no change. One that has wrapped
+        // around must be unrolled before it can grow.
         let is_rolled = next.is_some_and(|next| next < len);
         if size >= len && (size == len || !is_rolled) {
             return;
@@ -252,16 +252,16 @@ impl Array {
         self.set_cursor(kept.checked_sub(1));
     }
 
-    /// The index of the newest element, from which others are counted back: where the last one was
-    /// appended, else the highest. `None` if there is no element.
+    /// Index of the newest element, the origin for counting backwards: the last append, or else the
+    /// highest index. `None` if empty.
     pub fn newest(&self) -> Option<u64> {
         let last = self.len().checked_sub(1)?;
         Some(self.cursor().unwrap_or(last))
     }
 
-    // --- how it is kept
+    // --- storage layout
 
-    /// Bytes of memory behind it.
+    /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match &self.form {
             Form::Small(pack) => pack.allocated(),
@@ -269,12 +269,12 @@ impl Array {
         }
     }
 
-    /// How it is kept; looks at every slice.
+    /// Computes layout statistics by scanning every slice.
     pub fn layout(&self) -> ArrayLayout {
         let mut layout = ArrayLayout { slice_size: SLICE_SIZE, ..ArrayLayout::default() };
         let (mut places, mut dense, mut sparse) = (0, 0, 0);
         match &self.form {
-            // As if it were in slices: a small array is a list of its elements.
+            // Report a small array as the equivalent sparse slices.
             Form::Small(pack) => {
                 let mut before = None;
                 for (index, _) in Places(pack).starting_at(pack.start()) {
@@ -307,7 +307,7 @@ impl Array {
         layout
     }
 
-    /// Becomes large, if it is not, and lends that form.
+    /// Converts to the large encoding if necessary and returns it.
     fn large(&mut self) -> &mut Large {
         if let Form::Small(pack) = &self.form {
             let mut large = Large::default();
@@ -318,7 +318,7 @@ impl Array {
         }
         match &mut self.form {
             Form::Large(large) => large,
-            Form::Small(_) => unreachable!("it has become large"),
+            Form::Small(_) => unreachable!("converted above"),
         }
     }
 }
@@ -327,7 +327,7 @@ impl Array {
 struct Places<'a>(&'a Pack);
 
 impl<'a> Places<'a> {
-    /// Where this index is, or, if it has no element, where it would be.
+    /// Returns the offset of `index`, or `Err` with its insertion point.
     fn find(&self, index: u64) -> Result<usize, usize> {
         let (pack, end) = (self.0, self.0.end());
         let mut at = pack.start();
@@ -341,7 +341,7 @@ impl<'a> Places<'a> {
         Err(end)
     }
 
-    /// Those from a place on.
+    /// Iterates over the pairs starting at offset `at`.
     fn starting_at(&self, at: usize) -> impl Iterator<Item = (u64, Item<'a>)> + use<'a> {
         let (pack, mut at) = (self.0, at);
         std::iter::from_fn(move || {

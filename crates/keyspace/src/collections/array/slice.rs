@@ -1,43 +1,43 @@
-//! The elements of 4096 neighbouring indexes.
+//! Storage for 4096 consecutive array indexes.
 //!
-//! A lone element lies in the slice itself. Elements that are near each other form a window with a
-//! place for every index from the first to the last of them; elements that are far apart are a
-//! sorted list.
+//! A single element is stored inline. A dense slice is a window with a cell for every index from
+//! its first element to its last. A sparse slice is a sorted list.
 //!
-//! **Invariant:** a slice has an element; the first and the last place of a window have one too.
+//! **Invariant:** a slice is never empty, and the first and last cells of a dense slice are
+//! occupied.
 
 use std::ops::ControlFlow;
 
 use super::element::ArrayElement;
 use super::word::Word;
 
-/// Indexes that a slice covers.
+/// Number of indexes per slice.
 pub(super) const SLICE_SIZE: u64 = 4096;
 
-/// A list becomes a window when at least one in this many places would be taken...
+/// A sparse slice becomes dense when at least one in this many cells would be occupied.
 const DENSE_FROM: usize = 2;
-/// ...and a window a list when fewer than one in this many are.
+/// A dense slice becomes sparse when fewer than one in this many cells are occupied.
 const SPARSE_BEYOND: usize = 5;
 
-/// See the module.
+/// A non-empty slice in one of three encodings.
 #[derive(Debug, Clone)]
 pub(super) enum Slice {
-    /// A lone element.
+    /// A single inline element.
     One(u16, Word),
-    /// Elements far apart.
+    /// A sorted list of elements.
     Sparse(Box<Sparse>),
-    /// A window.
+    /// A contiguous window of cells.
     Dense(Box<Dense>),
 }
 
-/// Offsets in ascending order, and the element of each.
+/// Ascending offsets and their elements, as parallel vectors.
 #[derive(Debug, Clone)]
 pub(super) struct Sparse {
     offsets: Vec<u16>,
     words: Vec<Word>,
 }
 
-/// Places from the offset `base` on.
+/// Contiguous cells starting at offset `base`.
 #[derive(Debug, Clone)]
 pub(super) struct Dense {
     base: u16,
@@ -45,11 +45,11 @@ pub(super) struct Dense {
     places: Vec<Option<Word>>,
 }
 
-// What makes large arrays small.
+// The memory footprint of large arrays depends on this.
 const _: () = assert!(size_of::<Slice>() == 16);
 
 impl Slice {
-    /// How many elements it has.
+    /// Number of elements.
     pub(super) fn count(&self) -> usize {
         match self {
             Slice::One(..) => 1,
@@ -58,7 +58,7 @@ impl Slice {
         }
     }
 
-    /// The places of its window, if it is one.
+    /// Number of cells, if the slice is dense.
     pub(super) fn window(&self) -> Option<usize> {
         match self {
             Slice::Dense(dense) => Some(dense.places.len()),
@@ -71,7 +71,7 @@ impl Slice {
         match self {
             Slice::One(offset, _) => (*offset, *offset),
             Slice::Sparse(sparse) => {
-                (sparse.offsets[0], *sparse.offsets.last().expect("a slice has an element"))
+                (sparse.offsets[0], *sparse.offsets.last().expect("a slice is never empty"))
             }
             Slice::Dense(dense) => (dense.base, dense.end() - 1),
         }
@@ -97,7 +97,7 @@ impl Slice {
         }
     }
 
-    /// Puts an element at an offset; the one that was there.
+    /// Sets the element at `offset` and returns the previous one.
     pub(super) fn set(&mut self, offset: u16, word: Word) -> Option<Word> {
         if let Slice::One(at, old) = self
             && *at == offset
@@ -121,7 +121,7 @@ impl Slice {
             }
             return None;
         }
-        // A window or a lone element that grows: how far, and is it one still?
+        // A dense or single-element slice grows: check whether the new span is dense enough.
         let (first, last) = self.bounds();
         let span = usize::from(last.max(offset) - first.min(offset)) + 1;
         let is_window = matches!(self, Slice::Dense(_));
@@ -133,25 +133,25 @@ impl Slice {
         if !is_window {
             self.spread();
         }
-        let Slice::Dense(dense) = self else { unreachable!("it was spread") };
+        let Slice::Dense(dense) = self else { unreachable!("converted to dense above") };
         dense.reach(offset);
-        *dense.place_mut(offset).expect("the window reaches there") = Some(word);
+        *dense.place_mut(offset).expect("the window covers the offset") = Some(word);
         dense.count += 1;
         None
     }
 
-    /// The element of a slice that has one.
+    /// Unwraps a single-element slice.
     pub(super) fn into_word(self) -> Word {
         match self {
             Slice::One(_, word) => word,
-            other => panic!("{} elements are not one", other.count()),
+            other => panic!("expected one element, found {}", other.count()),
         }
     }
 
-    /// Takes the element at an offset out of a slice that has others too.
+    /// Removes and returns the element at `offset`. The slice must have more than one element.
     pub(super) fn remove(&mut self, offset: u16) -> Option<Word> {
         let word = match self {
-            Slice::One(..) => unreachable!("the last element goes with its slice"),
+            Slice::One(..) => unreachable!("the last element is removed with its slice"),
             Slice::Sparse(sparse) => {
                 let at = sparse.offsets.binary_search(&offset).ok()?;
                 sparse.offsets.remove(at);
@@ -171,8 +171,8 @@ impl Slice {
         Some(word)
     }
 
-    /// Removes the elements from one offset to another and hands each over. What is left of the
-    /// slice, if anything.
+    /// Removes the elements in `low..=high`, passing each to `removed`. Returns the slice unless it
+    /// is now empty.
     pub(super) fn remove_range(
         mut self,
         low: u16,
@@ -217,7 +217,7 @@ impl Slice {
         Some(self)
     }
 
-    /// Hands every element between two offsets to `visit`, in ascending or descending order.
+    /// Calls `visit` on each element in `low..=high`, in ascending or descending order.
     pub(super) fn visit<'s>(
         &'s self,
         low: u16,
@@ -257,7 +257,7 @@ impl Slice {
         }
     }
 
-    /// Bytes of memory behind it, without those of its elements.
+    /// Heap bytes of the slice, excluding those of its elements.
     pub(super) fn own_bytes(&self) -> usize {
         match self {
             Slice::One(..) => 0,
@@ -268,7 +268,7 @@ impl Slice {
         }
     }
 
-    /// Bytes of memory behind its elements.
+    /// Heap bytes owned by the elements.
     pub(super) fn text_bytes(&self) -> usize {
         match self {
             Slice::One(_, word) => word.heap_bytes(),
@@ -277,7 +277,7 @@ impl Slice {
         }
     }
 
-    /// Takes the form that fits after a removal.
+    /// Switches to the appropriate encoding after a removal.
     fn settle(&mut self) {
         match self {
             Slice::One(..) => {}
@@ -295,14 +295,13 @@ impl Slice {
         }
     }
 
-    /// Places from the first element to the last.
+    /// Number of indexes from the first element to the last, inclusive.
     fn span(&self) -> usize {
         let (first, last) = self.bounds();
         usize::from(last - first) + 1
     }
 
-    /// Takes everything out, in ascending order; the slice is in no valid state until it is given
-    /// another form.
+    /// Takes all elements, in ascending order. The slice is invalid until it is reassigned.
     fn take(&mut self) -> (Vec<u16>, Vec<Word>) {
         let empty = Sparse { offsets: Vec::new(), words: Vec::new() };
         match std::mem::replace(self, Slice::Sparse(Box::new(empty))) {
@@ -317,24 +316,24 @@ impl Slice {
         }
     }
 
-    /// Becomes a list.
+    /// Converts to the sparse encoding.
     fn list(&mut self) {
         let (offsets, words) = self.take();
         *self = Slice::Sparse(Box::new(Sparse { offsets, words }));
     }
 
-    /// Becomes a list, or a lone element.
+    /// Converts to the sparse or single-element encoding.
     fn gather(&mut self) {
         self.list();
         if let Slice::Sparse(sparse) = self
             && sparse.words.len() == 1
         {
-            let word = sparse.words.pop().expect("there is one");
+            let word = sparse.words.pop().expect("length checked above");
             *self = Slice::One(sparse.offsets[0], word);
         }
     }
 
-    /// Becomes a window.
+    /// Converts to the dense encoding.
     fn spread(&mut self) {
         let (offsets, words) = self.take();
         let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
@@ -347,19 +346,19 @@ impl Slice {
     }
 }
 
-/// Whether so many elements in so many places are to be a window.
+/// Whether `count` elements over `span` indexes should be stored densely.
 fn is_dense(span: usize, count: usize) -> bool {
     span <= DENSE_FROM * count
 }
 
-/// Makes room for one element more, a quarter more than that when there are many.
+/// Reserves capacity for `more` elements, growing by at least a quarter.
 fn reserve<T>(items: &mut Vec<T>, more: usize) {
     if items.capacity() - items.len() < more {
         items.reserve_exact(more.max(4).max(items.len() / 4));
     }
 }
 
-/// Gives back memory when most is not needed.
+/// Shrinks the vector if less than half of its capacity is used.
 fn give_back<T>(items: &mut Vec<T>) {
     if items.capacity() > 8 && items.len() < items.capacity() / 2 {
         items.shrink_to(items.len() + items.len() / 4);
@@ -376,7 +375,7 @@ impl Sparse {
 }
 
 impl Dense {
-    /// The offset behind the window.
+    /// The offset one past the window's end.
     fn end(&self) -> u16 {
         // A slice covers 4096 offsets.
         self.base + self.places.len() as u16
@@ -386,14 +385,14 @@ impl Dense {
         self.places.get_mut(usize::from(offset.checked_sub(self.base)?))
     }
 
-    /// The places of the window that lie between two offsets.
+    /// Returns the half-open range of cells for the offsets `low..=high`.
     fn places_between(&self, low: u16, high: u16) -> (usize, usize) {
         let begin = usize::from(low.saturating_sub(self.base)).min(self.places.len());
         let end = usize::from((high + 1).saturating_sub(self.base)).min(self.places.len());
         (begin, end.max(begin))
     }
 
-    /// Makes the window reach to an offset outside of it.
+    /// Extends the window to cover `offset`, which is outside it.
     fn reach(&mut self, offset: u16) {
         if offset < self.base {
             let more = usize::from(self.base - offset);
@@ -407,7 +406,7 @@ impl Dense {
         }
     }
 
-    /// Cuts off places at either end that have no element. There is one.
+    /// Trims vacant cells from both ends of a non-empty window.
     fn trim(&mut self) {
         if self.count == 0 {
             return;

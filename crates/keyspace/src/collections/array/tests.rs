@@ -1,4 +1,4 @@
-//! An array against a simple model of one.
+//! Model-based tests for arrays.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ type Model = BTreeMap<u64, Vec<u8>>;
 #[derive(Debug, Clone)]
 enum Step {
     Set(u64, Vec<u8>),
-    /// So many elements with consecutive indexes.
+    /// A run of elements at consecutive indexes.
     Fill(u64, u64),
     Remove(u64),
     RemoveRange(u64, u64),
@@ -85,7 +85,7 @@ fn apply(step: &Step, array: &mut Array, model: &mut Model) {
     }
 }
 
-/// What a ring of this size is made of; where its newest element is.
+/// Resizes the model as a ring and returns the index of its newest element.
 fn ring_of_model(model: &mut Model, cursor: Option<u64>, size: u64) -> Option<u64> {
     let len = model.last_key_value().map_or(0, |(index, _)| index + 1);
     let grows = size > len && cursor.is_some_and(|at| at + 1 < len);

@@ -1,15 +1,16 @@
-//! One element of a large array in eight bytes.
+//! An element of a large array, stored as a tagged eight-byte word.
 //!
-//! The two lowest bits say what the others are:
+//! The two low bits are the tag:
 //!
 //! ```text
-//! 00  the address of a text in a piece of memory of its own
+//! 00  a pointer to a heap-allocated string
 //! 01  an integer of 62 bits
-//! 10  a decimal: 58 bits of digits with their sign, 4 bits of places behind the point
-//! 11  a text of up to seven bytes: its length in bits 2..5, the text in the upper seven bytes
+//! 10  a decimal: 58-bit signed mantissa, 4-bit scale
+//! 11  an inline string: length in bits 2..5, data in the upper seven bytes
 //! ```
 //!
-//! Texts read back byte for byte: a number is kept as one only if printing it gives its text.
+//! Strings round-trip exactly: one is stored as a number only if formatting the number reproduces
+//! it.
 #![allow(unsafe_code)]
 
 use std::marker::PhantomData;
@@ -26,16 +27,16 @@ const TAG_INT: u64 = 0b01;
 const TAG_DECIMAL: u64 = 0b10;
 const TAG_TEXT: u64 = 0b11;
 
-/// Integers of this many bits fit.
+/// Bit width of an inline integer.
 const INT_BITS: u32 = 62;
 const SCALE_BITS: u32 = 4;
-/// Longest text that needs no memory of its own.
+/// Maximum length of an inline string.
 const INLINE_MAX: usize = 7;
-/// Where the lowest byte of a number and the seven above it lie in memory.
+/// Byte offsets of the tag and of the inline string, depending on endianness.
 const TAG_BYTE: usize = if cfg!(target_endian = "little") { 0 } else { 7 };
 const TEXT_BYTE: usize = if cfg!(target_endian = "little") { 1 } else { 0 };
 
-/// One element. Never zero, so that a place without one costs nothing more.
+/// One element. Never zero, so `Option<Word>` has the same size.
 pub(super) struct Word {
     bits: NonNull<u8>,
     owns: PhantomData<Blob>,
@@ -43,13 +44,13 @@ pub(super) struct Word {
 
 const _: () = assert!(size_of::<Option<Word>>() == 8);
 
-// SAFETY: a word is a number, a text, or owns a blob, all of which are `Send`.
+// SAFETY: a word is a number, an inline string or an owned blob, all of which are `Send`.
 unsafe impl Send for Word {}
-// SAFETY: through a shared reference it is only read.
+// SAFETY: shared references only allow reads.
 unsafe impl Sync for Word {}
 
 impl Word {
-    /// The element with this text.
+    /// Encodes `text` as an element.
     pub(super) fn new(text: &[u8]) -> Word {
         if let Item::Int(number) = Item::of(text) {
             let shift = i64::BITS - INT_BITS;
@@ -68,7 +69,7 @@ impl Word {
             return Word::of_bits(u64::from_ne_bytes(bytes));
         }
         let bits = Blob::copy_of(text).into_word();
-        assert!(bits.addr().get() as u64 & TAG == 0, "a text's address leaves room for the mark");
+        assert!(bits.addr().get() as u64 & TAG == 0, "blob pointer must have clear tag bits");
         Word { bits, owns: PhantomData }
     }
 
@@ -83,11 +84,11 @@ impl Word {
 
     /// The blob, if it owns one.
     fn blob(&self) -> Option<&Blob> {
-        // SAFETY: words with this mark are those of blobs; it is lent no longer than the word.
+        // SAFETY: this tag denotes a blob pointer, and the borrow does not outlive the word.
         (self.bits() & TAG == 0).then(|| unsafe { Blob::lend(&self.bits) })
     }
 
-    /// Lends the element.
+    /// Borrows the element.
     pub(super) fn element(&self) -> ArrayElement<'_> {
         if let Some(blob) = self.blob() {
             return ArrayElement::Bytes(blob);
@@ -101,15 +102,15 @@ impl Word {
             }
             _ => {
                 let len = (bits >> 2 & 0b111) as usize;
-                // SAFETY: the bytes of this word, of which the upper seven are a text; it is lent
-                // as long as the word.
+                // SAFETY: these are the word's own bytes, whose upper seven hold the string. The
+                // borrow does not outlive the word.
                 let bytes = unsafe { &*std::ptr::from_ref(&self.bits).cast::<[u8; 8]>() };
                 ArrayElement::Bytes(&bytes[TEXT_BYTE..TEXT_BYTE + len])
             }
         }
     }
 
-    /// Bytes of memory behind it.
+    /// Heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.blob().map_or(0, Blob::allocated)
     }

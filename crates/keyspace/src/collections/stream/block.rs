@@ -1,15 +1,15 @@
-//! A block: some consecutive entries in one packed sequence, element for element those of Redis.
+//! A stream block: consecutive entries in one pack, with the same element layout as in Redis.
 //!
 //! ```text
-//! live | deleted | count of fields | field … | 0             what the entries have in common
-//! flags | ms | seq | value … | pieces                        an entry with those fields
-//! flags | ms | seq | count | (field | value) … | pieces      one with fields of its own
+//! live | deleted | count of fields | field … | 0             header (Redis's master entry)
+//! flags | ms | seq | value … | lp-count                      an entry with those fields
+//! flags | ms | seq | count | (field | value) … | lp-count    an entry with its own fields
 //! ```
 //!
-//! `ms` and `seq` are differences to the block's first id, which is its key in the stream; `pieces`
-//! tells how many elements the entry has before it. A removed entry keeps its place and gets a flag.
-//! Because RDB files have these elements, and because where blocks begin decides what an approximate
-//! trim leaves, they are not ours to choose.
+//! `ms` and `seq` are deltas from the block's first ID, which is its key in the stream. `lp-count`
+//! is the number of preceding elements in the entry. A deleted entry stays in place as a flagged
+//! tombstone. The layout must match Redis because it appears in RDB files and because block
+//! boundaries determine the result of approximate trimming.
 
 use super::id::StreamId;
 use crate::collections::codec;
@@ -19,13 +19,13 @@ use crate::collections::pack::{InvalidPack, Pack};
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// What stands at the beginning of a block.
+/// A block's header.
 #[derive(Debug, Clone, Copy)]
 struct Head {
     live: u64,
     deleted: u64,
     fields: usize,
-    /// The place of the first common field.
+    /// Offset of the first common field.
     fields_at: usize,
 }
 
@@ -42,24 +42,24 @@ fn head(pack: &Pack) -> Head {
     Head { live: live as u64, deleted: deleted as u64, fields: fields as usize, fields_at }
 }
 
-/// The place of the first entry.
+/// Offset of the first entry.
 fn entries_at(pack: &Pack, head: &Head) -> usize {
     // One more for the zero that ends the common fields.
     (0..=head.fields).fold(head.fields_at, |at, _| pack.skip(at))
 }
 
-/// How many entries the block has that are not removed.
+/// Number of live entries.
 pub(super) fn live(pack: &Pack) -> u64 {
     head(pack).live
 }
 
-/// How many entries the block has, removed ones included.
+/// Number of entries, including tombstones.
 pub(super) fn entries(pack: &Pack) -> u64 {
     let head = head(pack);
     head.live + head.deleted
 }
 
-/// A block of one entry. `fields` are fields and values in turn.
+/// Creates a block with one entry. `fields` alternates fields and values.
 pub(super) fn new(fields: &[&[u8]]) -> Pack {
     let mut pack = Pack::new();
     let names = fields.iter().step_by(2).map(|field| Item::of(field));
@@ -69,8 +69,8 @@ pub(super) fn new(fields: &[&[u8]]) -> Pack {
     pack
 }
 
-/// Appends an entry, whose id is above those in the block. Returns by how many bytes the block is
-/// longer as a listpack, and the entry's place.
+/// Appends an entry whose ID is greater than all in the block. Returns the growth in listpack bytes
+/// and the entry's offset.
 pub(super) fn append(
     pack: &mut Pack,
     first: StreamId,
@@ -106,30 +106,30 @@ fn push(pack: &mut Pack, flags: i64, first: StreamId, id: StreamId, fields: &[&[
     }
 }
 
-/// An entry of a stream, lent.
+/// A borrowed stream entry.
 #[derive(Clone, Copy)]
 pub struct StreamEntry<'a> {
-    /// Its id.
+    /// The entry ID.
     pub id: StreamId,
     /// The block.
     bytes: &'a [u8],
-    /// The place of its flags.
+    /// Offset of the entry's flags.
     at: usize,
     flags: i64,
     pairs: usize,
-    /// Where its fields are: among the common ones, or before their values.
+    /// Offset of the field names: in the block header, or interleaved with the values.
     fields_at: usize,
-    /// The place of its first own element behind the numbers.
+    /// Offset of the entry's data, after its numeric header.
     data_at: usize,
 }
 
 impl<'a> StreamEntry<'a> {
-    /// How many fields it has.
+    /// Number of field/value pairs.
     pub fn pairs(&self) -> usize {
         self.pairs
     }
 
-    /// Its fields with their values.
+    /// Iterates over fields and values.
     pub fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
         let (bytes, same) = (self.bytes, self.flags & SAME_FIELDS != 0);
         let (mut field_at, mut value_at) = (self.fields_at, self.data_at);
@@ -141,7 +141,7 @@ impl<'a> StreamEntry<'a> {
         })
     }
 
-    /// Its place in the block, for [`remove`].
+    /// The entry's offset in the block, for [`remove`].
     pub(super) fn place(&self) -> usize {
         self.at
     }
@@ -150,7 +150,7 @@ impl<'a> StreamEntry<'a> {
         self.flags & DELETED != 0
     }
 
-    /// The place behind it.
+    /// The entry's end offset.
     fn end(&self) -> usize {
         let own = if self.flags & SAME_FIELDS != 0 { self.pairs } else { 2 * self.pairs };
         (0..=own).fold(self.data_at, |at, _| codec::skip_bare(self.bytes, at))
@@ -164,13 +164,13 @@ impl std::fmt::Debug for StreamEntry<'_> {
     }
 }
 
-/// Walks through the entries of a block, removed ones left out.
+/// Iterates over a block's live entries.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor<'a> {
     bytes: &'a [u8],
     first: StreamId,
     head: Head,
-    /// The place of the first entry that may still come, and the one behind the last.
+    /// Start and end offsets of the remaining entries.
     front: usize,
     end: usize,
 }
@@ -211,7 +211,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// The first entry that is left.
+    /// Returns the next live entry.
     pub(super) fn next(&mut self) -> Option<StreamEntry<'a>> {
         loop {
             let entry = self.next_stored()?;
@@ -221,13 +221,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// All that are left, to be taken from the last on; `last` is the place of that one, if it is
-    /// known.
+    /// Iterates over the remaining entries in reverse. `last` is the last entry's offset, if known.
     pub(super) fn backwards(self, last: Option<usize>) -> CursorBack<'a> {
         CursorBack { cursor: self, last, places: None }
     }
 
-    /// The places of all entries that are left.
+    /// Offsets of the remaining live entries.
     fn places(mut self) -> Vec<u32> {
         let mut places = Vec::with_capacity((self.head.live as usize).min(256));
         while let Some(entry) = self.next() {
@@ -237,26 +236,26 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Walks through the entries of a block from the last on, removed ones left out. A block is read
-/// forwards only, so the places of all are noted before any but a known last one is given.
+/// Iterates over a block's live entries in reverse. A block can only be read forwards, so all
+/// offsets are collected first, unless only a last entry with a known offset is needed.
 #[derive(Clone)]
 pub(super) struct CursorBack<'a> {
     cursor: Cursor<'a>,
-    /// The place of the last entry, where it is known.
+    /// Offset of the last entry, if known.
     last: Option<usize>,
-    /// The places of the entries that may still come, once they are noted.
+    /// Offsets of the remaining entries, collected lazily.
     places: Option<Vec<u32>>,
 }
 
 impl<'a> CursorBack<'a> {
-    /// The last entry that is left.
+    /// Returns the last remaining entry.
     pub(super) fn next(&mut self) -> Option<StreamEntry<'a>> {
         let at = match (&mut self.places, self.last) {
             (Some(places), _) => places.pop()? as usize,
             (None, None) => self.places.insert(self.cursor.places()).pop()? as usize,
             (None, Some(last)) => {
                 let known = self.cursor.read(last);
-                // The others, should they be asked for, are those before it.
+                // The remaining entries are the ones before it.
                 self.cursor.end = last;
                 self.last = None;
                 return Some(known);
@@ -272,7 +271,7 @@ pub(super) fn last_id(first: StreamId, pack: &Pack) -> StreamId {
     std::iter::from_fn(|| cursor.next_stored()).last().map_or(first, |entry| entry.id)
 }
 
-/// The place of the live entry with this id.
+/// Offset of the live entry with this ID.
 pub(super) fn find(first: StreamId, pack: &Pack, id: StreamId) -> Option<usize> {
     let mut cursor = Cursor::new(first, pack);
     std::iter::from_fn(|| cursor.next())
@@ -281,13 +280,13 @@ pub(super) fn find(first: StreamId, pack: &Pack, id: StreamId) -> Option<usize> 
         .map(|entry| entry.at)
 }
 
-/// Marks live entries as removed: those at these places, ascending.
+/// Marks the live entries at `offsets` (ascending) as deleted.
 pub(super) fn remove(pack: &mut Pack, places: &[usize]) {
     let before = head(pack);
     for &at in places {
         let (flags, _) = int(pack.stored(), at);
         debug_assert_eq!(flags & DELETED, 0, "an entry is removed once");
-        // All flags fit in one byte, so no place moves.
+        // All flags fit in one byte, so no offset shifts.
         pack.replace(at, Item::Int(flags | DELETED));
     }
     let count = places.len() as u64;
@@ -296,7 +295,7 @@ pub(super) fn remove(pack: &mut Pack, places: &[usize]) {
     pack.replace(deleted_at, Item::Int((before.deleted + count) as i64));
 }
 
-/// Checks everything that this module takes for granted of a block; gives the id of its last entry.
+/// Validates all block invariants that this module relies on. Returns the last entry's ID.
 pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPack> {
     let end = pack.end();
     let item = |at: usize| if at < end { Ok(pack.read(at)) } else { Err(InvalidPack) };

@@ -1,4 +1,4 @@
-//! Consumer groups: who was given which entry, and has not acknowledged it.
+//! Consumer groups and their pending entries lists (PELs).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,21 +6,21 @@ use slotward_types::UnixMillis;
 
 use super::id::StreamId;
 
-/// What a pending entry takes in the group's index and the consumer's, with their own share.
+/// Estimated memory per pending entry in the group and consumer PELs, including overhead.
 const PENDING_BYTES: usize = 96;
-/// What its turn takes in the index of turns, if there is one.
+/// Estimated memory per entry in the redelivery queue, if that exists.
 const TURN_BYTES: usize = 40;
-/// What a consumer takes beside its name.
+/// Estimated memory per consumer, excluding its name.
 const CONSUMER_BYTES: usize = 160;
 
-/// Who has a pending entry.
+/// The owner of a pending entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
-    /// The consumer at this place.
+    /// The consumer at this index.
     Consumer(u32),
-    /// Whoever asks next (`XNACK`); what was released first, goes first.
+    /// Released by `XNACK`, for any consumer to claim in FIFO order.
     Nobody {
-        /// How many of the group were released before.
+        /// Release sequence number within the group.
         order: u32,
     },
 }
@@ -29,14 +29,14 @@ enum Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pending {
     owner: Owner,
-    /// When it was last delivered.
+    /// Time of the last delivery.
     pub delivered_at: UnixMillis,
-    /// How many times it was delivered.
+    /// Delivery count.
     pub deliveries: u64,
 }
 
 impl Pending {
-    /// The consumer's place, if it has one.
+    /// Index of the owning consumer, if any.
     fn consumer(&self) -> Option<u32> {
         match self.owner {
             Owner::Consumer(number) => Some(number),
@@ -44,8 +44,7 @@ impl Pending {
         }
     }
 
-    /// Where it stands among those that wait to be delivered again: what was released comes before
-    /// everything, then what was delivered longest ago.
+    /// Sort key in the redelivery queue: released entries first, then the least recently delivered.
     fn turn(&self, id: StreamId) -> DeliveryOrder {
         match self.owner {
             Owner::Nobody { order } => (i64::MIN, order, id),
@@ -54,32 +53,32 @@ impl Pending {
     }
 }
 
-/// The moment of delivery, the order of release, the id.
+/// Delivery time, release sequence number and ID.
 type DeliveryOrder = (i64, u32, StreamId);
 
 /// A consumer of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamConsumer {
     name: Box<[u8]>,
-    /// When it last asked for entries.
+    /// Time of the last attempted read.
     pub seen_at: UnixMillis,
-    /// When it last got one.
+    /// Time of the last successful read.
     pub active_at: Option<UnixMillis>,
     pending: BTreeSet<StreamId>,
 }
 
 impl StreamConsumer {
-    /// Its name.
+    /// The consumer's name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// How many entries it has not acknowledged.
+    /// Number of pending entries.
     pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The ids from `start` on that it has not acknowledged.
+    /// The pending IDs, starting at `start`.
     pub fn pending_from(&self, start: StreamId) -> impl Iterator<Item = StreamId> + '_ {
         self.pending.range(start..).copied()
     }
@@ -87,19 +86,19 @@ impl StreamConsumer {
 
 /// A consumer group.
 ///
-/// **Invariant:** an id is in a consumer's set exactly when the group's entry for it names the
-/// consumer.
+/// **Invariant:** an ID is in a consumer's PEL if and only if that consumer owns it in the group's
+/// PEL.
 #[derive(Debug, Clone, Default)]
 pub struct StreamGroup {
     /// The last id that was delivered as new.
     pub last_id: StreamId,
-    /// How many entries of the stream the group has got up to there, if that is known.
+    /// Number of entries read up to `last_id`, if known.
     pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
-    /// The pending ones in the order of their turns, from when this was first asked for on.
+    /// Pending entries in redelivery order, built on first use.
     turns: Option<BTreeSet<DeliveryOrder>>,
     released: u32,
-    /// By the number that pending entries name them with; `None` is free.
+    /// Indexed by `Owner::Consumer`; `None` marks a free index.
     consumers: Vec<Option<StreamConsumer>>,
     free: Vec<u32>,
     names: BTreeMap<Box<[u8]>, u32>,
@@ -118,25 +117,25 @@ impl StreamGroup {
     }
 
     fn numbered(&self, number: u32) -> &StreamConsumer {
-        self.consumers[number as usize].as_ref().expect("a number in use is a consumer's")
+        self.consumers[number as usize].as_ref().expect("consumer index is valid")
     }
 
     fn numbered_mut(&mut self, number: u32) -> &mut StreamConsumer {
-        self.consumers[number as usize].as_mut().expect("a number in use is a consumer's")
+        self.consumers[number as usize].as_mut().expect("consumer index is valid")
     }
 
-    /// The consumer of this name.
+    /// Looks up a consumer by name.
     pub fn consumer(&self, name: &[u8]) -> Option<&StreamConsumer> {
         self.names.get(name).map(|number| self.numbered(*number))
     }
 
-    /// The consumer of this name.
+    /// Looks up a consumer by name, mutably.
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut StreamConsumer> {
         let number = *self.names.get(name)?;
         Some(self.numbered_mut(number))
     }
 
-    /// Adds a consumer; false if there is one of this name.
+    /// Adds a consumer. Returns `false` if it already exists.
     pub fn add_consumer(&mut self, name: &[u8], seen_at: UnixMillis) -> bool {
         if self.names.contains_key(name) {
             return false;
@@ -157,14 +156,15 @@ impl StreamGroup {
         true
     }
 
-    /// Removes a consumer and what it has not acknowledged: how much that was.
+    /// Removes a consumer and its pending entries, and returns their count.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let number = self.names.remove(name)?;
         self.name_bytes -= name.len();
-        let consumer = self.consumers[number as usize].take().expect("it was in use");
+        let consumer = self.consumers[number as usize].take().expect("consumer index is valid");
         self.free.push(number);
         for id in &consumer.pending {
-            let pending = self.pending.remove(id).expect("what a consumer has, the group has");
+            let pending =
+                self.pending.remove(id).expect("consumer PEL is a subset of the group PEL");
             if let Some(turns) = &mut self.turns {
                 turns.remove(&pending.turn(*id));
             }
@@ -172,17 +172,17 @@ impl StreamGroup {
         Some(consumer.pending.len())
     }
 
-    /// How many entries are not acknowledged.
+    /// Number of pending entries.
     pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    /// What is known of an entry that is not acknowledged.
+    /// Looks up a pending entry.
     pub fn pending(&self, id: StreamId) -> Option<&Pending> {
         self.pending.get(&id)
     }
 
-    /// The entries that are not acknowledged, from `start` on.
+    /// The pending entries, starting at `start`.
     pub fn pending_from(
         &self,
         start: StreamId,
@@ -190,13 +190,13 @@ impl StreamGroup {
         self.pending.range(start..).map(|(id, pending)| (*id, pending))
     }
 
-    /// The consumer that has a pending entry.
+    /// The consumer that owns a pending entry.
     pub fn owner(&self, pending: &Pending) -> Option<&StreamConsumer> {
         pending.consumer().map(|number| self.numbered(number))
     }
 
-    /// The pending entries that were released, or last delivered at `until` or before, in the order
-    /// in which they are due: those released first, then those delivered longest ago.
+    /// The pending entries that were released or last delivered at or before `until`: released
+    /// entries first, then the least recently delivered.
     pub fn due(&mut self, until: UnixMillis) -> impl Iterator<Item = StreamId> + '_ {
         let pending = &self.pending;
         let turns = self
@@ -205,7 +205,7 @@ impl StreamGroup {
         turns.iter().take_while(move |(at, ..)| *at <= until.0).map(|(.., id)| *id)
     }
 
-    /// Puts what is known of an entry in place of what was, and gives that.
+    /// Inserts or replaces a pending entry and returns the previous one.
     fn put(&mut self, id: StreamId, new: Pending) -> Option<Pending> {
         let old = self.pending.insert(id, new);
         if let Some(turns) = &mut self.turns {
@@ -213,17 +213,17 @@ impl StreamGroup {
                 turns.remove(&old.turn(id));
             }
             turns.insert(new.turn(id));
-            assert_eq!(turns.len(), self.pending.len(), "every pending entry has its turn");
+            assert_eq!(turns.len(), self.pending.len(), "redelivery queue matches the PEL");
         }
         old
     }
 
-    /// Gives an entry to a consumer, whoever had it.
+    /// Assigns an entry to a consumer, regardless of its previous owner.
     ///
     /// # Panics
     /// When there is no such consumer.
     pub fn assign(&mut self, id: StreamId, name: &[u8], at: UnixMillis, deliveries: u64) {
-        let number = *self.names.get(name).expect("the consumer is there");
+        let number = *self.names.get(name).expect("the consumer exists");
         // Replies and `XCLAIM … RETRYCOUNT` have signed integers.
         let deliveries = deliveries.min(i64::MAX as u64);
         let new = Pending { owner: Owner::Consumer(number), delivered_at: at, deliveries };
@@ -237,9 +237,9 @@ impl StreamGroup {
         self.numbered_mut(number).pending.insert(id);
     }
 
-    /// Leaves an entry to whoever asks next, behind those that were released before.
+    /// Releases an entry for any consumer to claim, queued after earlier releases.
     pub fn release(&mut self, id: StreamId, at: UnixMillis, deliveries: u64) {
-        // After so many their order is lost, nothing else.
+        // Saturation only loses the release order.
         self.released = self.released.saturating_add(1);
         let owner = Owner::Nobody { order: self.released };
         let new = Pending { owner, delivered_at: at, deliveries };
@@ -249,7 +249,7 @@ impl StreamGroup {
         }
     }
 
-    /// Forgets a pending entry; false if there was none.
+    /// Removes a pending entry. Returns whether it existed.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
         if let Some(turns) = &mut self.turns {
@@ -261,7 +261,7 @@ impl StreamGroup {
         true
     }
 
-    /// The memory behind this.
+    /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.pending.len() * PENDING_BYTES
             + self.turns.as_ref().map_or(0, |turns| turns.len() * TURN_BYTES)

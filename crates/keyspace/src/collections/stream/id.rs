@@ -1,23 +1,23 @@
-//! The name of an entry.
+//! Stream entry IDs.
 
 use std::fmt;
 
-/// The id of a stream's entry: milliseconds, and a number within the millisecond.
+/// A stream entry ID: a millisecond timestamp and a sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StreamId {
-    /// Milliseconds since 1970, if the server made the id.
+    /// Unix time in milliseconds, if the server generated the ID.
     pub ms: u64,
-    /// Tells entries of one millisecond apart.
+    /// Sequence number within the millisecond.
     pub seq: u64,
 }
 
 impl StreamId {
-    /// Before all entries, and the id of none.
+    /// Sorts before all entries; not a valid entry ID.
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
-    /// The last id that an entry can have.
+    /// The maximum entry ID.
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    /// An id.
+    /// Creates an ID.
     pub const fn new(ms: u64, seq: u64) -> StreamId {
         StreamId { ms, seq }
     }
@@ -40,12 +40,12 @@ impl StreamId {
         }
     }
 
-    /// The form in which RDB files have it: big endian, so that bytes order as ids do.
+    /// Encodes the ID as in RDB files: big endian, so that byte order matches ID order.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// The id of [`StreamId::to_bytes`].
+    /// The inverse of [`StreamId::to_bytes`].
     pub fn from_bytes(bytes: [u8; 16]) -> StreamId {
         let both = u128::from_be_bytes(bytes);
         StreamId { ms: (both >> 64) as u64, seq: both as u64 }

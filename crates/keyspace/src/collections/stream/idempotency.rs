@@ -1,7 +1,8 @@
-//! What producers have added under a name of their own, so that they may say it twice.
+//! Deduplication for idempotent producers, which tag each entry with an idempotency ID (IID) so
+//! that retries are safe.
 //!
-//! A producer's names are kept for a time, and so many of them at most; the rest is forgotten, also
-//! of producers that are never heard of again.
+//! Each producer's IIDs are bounded by age and by count. Old IIDs are evicted even if their
+//! producer never writes again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -10,20 +11,20 @@ use slotward_types::UnixMillis;
 
 use super::id::StreamId;
 
-/// What a name takes beside its bytes, which are there twice.
+/// Estimated memory per IID, excluding two copies of its bytes.
 const NAME_BYTES: usize = 120;
-/// What a producer takes beside its name and the names it gave.
+/// Estimated memory per producer, excluding its name and IIDs.
 const PRODUCER_BYTES: usize = 120;
-/// Producers that are looked at with every new name, whether they may be forgotten.
+/// Number of producers checked for expired IIDs on each insert.
 const SWEPT: usize = 2;
 
-/// The names that producers gave to entries.
+/// A stream's tracked IIDs, by producer.
 #[derive(Debug, Clone)]
 pub struct Idempotency {
     duration_s: u32,
     names_max: usize,
     producers: BTreeMap<Box<[u8]>, Producer>,
-    /// The producer that was looked at last.
+    /// The last producer swept.
     swept: Box<[u8]>,
     names: usize,
     bytes: usize,
@@ -34,7 +35,7 @@ pub struct Idempotency {
 #[derive(Debug, Clone, Default)]
 struct Producer {
     by_name: BTreeMap<Box<[u8]>, StreamId>,
-    /// The names in the order in which they came, with the moment.
+    /// IIDs with their timestamps, in arrival order.
     order: VecDeque<(UnixMillis, Box<[u8]>)>,
 }
 
@@ -54,61 +55,61 @@ impl Default for Idempotency {
 }
 
 impl Idempotency {
-    /// The longest time for which names can be kept, in seconds.
+    /// Maximum IID retention time in seconds.
     pub const DURATION_S_MAX: u32 = 86_400;
-    /// The most names of one producer that can be kept.
+    /// Upper bound on the per-producer IID limit.
     pub const NAMES_MAX: usize = 10_000;
 
-    /// For how long names are kept, in seconds.
+    /// IID retention time in seconds.
     pub fn duration_s(&self) -> u32 {
         self.duration_s
     }
 
-    /// How many names of a producer are kept.
+    /// Maximum number of IIDs tracked per producer.
     pub fn names_max(&self) -> usize {
         self.names_max
     }
 
-    /// How many producers are known.
+    /// Number of tracked producers.
     pub fn producers(&self) -> usize {
         self.producers.len()
     }
 
-    /// How many names are kept.
+    /// Number of tracked IIDs.
     pub fn names(&self) -> usize {
         self.names
     }
 
-    /// How many names there ever were.
+    /// Total number of IIDs ever recorded.
     pub fn added(&self) -> u64 {
         self.added
     }
 
-    /// How many entries were not added because their name was known.
+    /// Number of entries skipped as duplicates.
     pub fn duplicates(&self) -> u64 {
         self.duplicates
     }
 
-    /// Changes for how long and how many names are kept, and forgets all.
+    /// Sets the retention time and per-producer limit, and clears all IIDs.
     pub fn configure(&mut self, duration_s: Option<u32>, names_max: Option<usize>) {
         self.duration_s = duration_s.unwrap_or(self.duration_s);
         self.names_max = names_max.unwrap_or(self.names_max);
-        assert!((1..=Self::DURATION_S_MAX).contains(&self.duration_s), "a time in its range");
-        assert!((1..=Self::NAMES_MAX).contains(&self.names_max), "a number in its range");
+        assert!((1..=Self::DURATION_S_MAX).contains(&self.duration_s), "duration out of range");
+        assert!((1..=Self::NAMES_MAX).contains(&self.names_max), "IID limit out of range");
         self.producers.clear();
         (self.names, self.bytes) = (0, 0);
     }
 
-    /// The entry that the producer has added under this name.
+    /// Returns the entry that `producer` added with this IID, unless the IID has expired.
     pub fn find(&self, producer: &[u8], name: &[u8], now: UnixMillis) -> Option<StreamId> {
         let producer = self.producers.get(producer)?;
         let id = *producer.by_name.get(name)?;
-        // As many as there may be are few: this is found before it is looked for long.
+        // The per-producer limit keeps this linear search short.
         let (at, _) = producer.order.iter().rev().find(|(_, other)| **other == *name)?;
         (*at >= self.oldest(now)).then_some(id)
     }
 
-    /// An entry was not added because its name was known.
+    /// Counts an entry skipped as a duplicate.
     pub fn count_duplicate(&mut self) {
         self.duplicates += 1;
     }
@@ -117,7 +118,7 @@ impl Idempotency {
         UnixMillis(now.0.saturating_sub(i64::from(self.duration_s) * 1000))
     }
 
-    /// The producer has added this entry under this name. What had the name before loses it.
+    /// Records that `producer` added entry `id` with this IID, replacing any previous mapping.
     pub fn record(&mut self, producer: &[u8], name: &[u8], id: StreamId, now: UnixMillis) {
         if let Some(known) = self.producers.get_mut(producer)
             && known.by_name.remove(name).is_some()
@@ -132,7 +133,7 @@ impl Idempotency {
             Producer::default()
         });
         let old = known.by_name.insert(name.into(), id);
-        assert!(old.is_none(), "a name is that of one entry");
+        assert!(old.is_none(), "an IID maps to one entry");
         known.order.push_back((now, name.into()));
         self.names += 1;
         self.bytes += NAME_BYTES + 2 * name.len();
@@ -147,8 +148,8 @@ impl Idempotency {
         }
     }
 
-    /// Forgets names of a producer that are too old, or more than so many; and the producer with its
-    /// last name.
+    /// Evicts a producer's IIDs that are expired or exceed `iids_max`. Removes the producer if none
+    /// remain.
     fn forget(&mut self, producer: &[u8], now: UnixMillis, names_max: usize) {
         let oldest = self.oldest(now);
         let Some(known) = self.producers.get_mut(producer) else { return };
@@ -158,14 +159,14 @@ impl Idempotency {
             }
             self.names -= 1;
             self.bytes -= NAME_BYTES + 2 * name.len();
-            known.by_name.remove(name).expect("what came is known by its name");
+            known.by_name.remove(name).expect("every queued IID is indexed");
             known.order.pop_front();
         }
         self.bytes -= PRODUCER_BYTES + producer.len();
         self.producers.remove(producer);
     }
 
-    /// The memory behind this.
+    /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         size_of::<Idempotency>() + self.bytes
     }
@@ -197,7 +198,7 @@ mod tests {
         kept.record(b"p", b"c", id(4), UnixMillis(6_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(6_000)), None, "the third takes its place");
         assert_eq!((kept.producers(), kept.names(), kept.added()), (2, 3, 4));
-        // A name that was forgotten may be given again.
+        // An evicted IID can be reused.
         kept.record(b"p", b"a", id(5), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(5)));
         assert_eq!((kept.producers(), kept.names()), (1, 1), "others are forgotten by and by");

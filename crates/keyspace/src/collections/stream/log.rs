@@ -1,4 +1,4 @@
-//! The entries of a stream: blocks by their first id.
+//! A stream's entries, in blocks keyed by their first ID.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -8,89 +8,90 @@ use super::id::StreamId;
 use crate::collections::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
 use crate::value::EncodingLimits;
 
-/// What a packed element takes at most beside its bytes.
+/// Maximum encoding overhead per packed element.
 const ELEMENT_OVERHEAD: usize = 10;
-/// What a block takes in the index, with the index's own share.
+/// Estimated index memory per block, including overhead.
 const INDEX_BYTES: usize = 64;
 
-/// An entry is too large to be kept.
+/// Error for an entry that is too large to store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the elements are too large for one entry")]
 pub struct StreamTooLong;
 
-/// How far a stream is to be trimmed.
+/// The trim threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrimTo {
-    /// To so many entries.
+    /// Keep this many entries (`MAXLEN`).
     Length(u64),
-    /// To the entries from this id on.
+    /// Keep entries with at least this ID (`MINID`).
     Id(StreamId),
 }
 
-/// A trim.
+/// Trim options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trim {
-    /// How far.
+    /// The threshold.
     pub to: TrimTo,
-    /// Only whole blocks go (`~`).
+    /// Remove only whole blocks (`~`).
     pub approximate: bool,
-    /// At most so many entries go; 0 = no limit.
+    /// Maximum number of entries to remove; 0 means no limit.
     pub limit: u64,
 }
 
-/// The entries of a stream, and what is remembered of those that were.
+/// A stream's entries, plus counters that also cover deleted ones.
 #[derive(Debug, Default)]
 pub struct StreamLog {
     blocks: BTreeMap<StreamId, Pack>,
     length: u64,
-    /// What the stream counts and does not have: a release candidate of Redis 5.0 lost count when it
-    /// trimmed, and every server since has gone on with its number.
+    /// Reported length minus actual length. A Redis 5.0 release candidate miscounted when trimming,
+    /// and later versions preserve the stored length.
     miscounted: u64,
     first_id: StreamId,
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
-    /// The memory that the blocks have reserved.
+    /// Total allocation size of the blocks.
     block_bytes: usize,
-    /// Known of the last block since an entry was added to it, until something else changes it.
+    /// Cached on append to the last block; invalidated by any other modification.
     tail: Option<Tail>,
 }
 
-/// What would have to be found out by walking through the last block.
+/// Cached metadata that avoids scanning the last block.
 #[derive(Debug, Clone, Copy)]
 struct Tail {
-    /// How long the block is as a listpack, which decides when it is full.
+    /// The block's size as a listpack, which determines when it is full.
     listpack_len: usize,
-    /// The place of its last entry, which is not removed.
+    /// Offset of the last entry, which is live.
     last: usize,
 }
 
 impl Clone for StreamLog {
     fn clone(&self) -> StreamLog {
         let blocks = self.blocks.clone();
-        // A copy reserves what it needs, not what the original has.
+        // A clone does not inherit the original's spare capacity.
         let block_bytes = blocks.values().map(Pack::allocated).sum();
         StreamLog { blocks, block_bytes, ..*self }
     }
 }
 
 impl StreamLog {
-    /// How many entries there are.
+    /// Number of entries.
     pub fn len(&self) -> u64 {
         self.length
     }
 
-    /// How many entries clients and files are told of: more than there are, if the stream came like that.
+    /// The length reported to clients and written to files. Exceeds the actual length if the stream
+    /// was loaded with an inflated count.
     pub fn told_len(&self) -> u64 {
         self.length + self.miscounted
     }
 
-    /// The stream came with this number of entries, whatever it has. One that has none tells none.
+    /// Sets the reported length to the loaded count. An empty stream always reports 0.
     pub fn set_told_len(&mut self, told: u64) {
         self.miscounted = if self.length == 0 { 0 } else { told.saturating_sub(self.length) };
     }
 
-    /// Whether there are none.
+    /// Whether the stream has no entries.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
@@ -105,28 +106,28 @@ impl StreamLog {
         self.last_id
     }
 
-    /// The highest id that was removed by name, or 0-0.
+    /// The highest explicitly deleted ID, or 0-0.
     pub fn max_deleted_id(&self) -> StreamId {
         self.max_deleted_id
     }
 
-    /// How many entries were ever added.
+    /// Total number of entries ever added.
     pub fn entries_added(&self) -> u64 {
         self.entries_added
     }
 
-    /// Sets what is remembered (`XSETID`, loading). `last_id` is not below any entry's.
+    /// Sets the counters (`XSETID`, loading). `last_id` must not be below any entry's ID.
     pub fn set_counters(&mut self, last_id: StreamId, added: u64, max_deleted_id: StreamId) {
         (self.last_id, self.entries_added) = (last_id, added);
         self.max_deleted_id = max_deleted_id;
     }
 
-    /// The id of an entry that is added at `now_ms`, unless the last id is used up.
+    /// The auto-generated ID for an entry added at `now_ms`, or `None` if IDs are exhausted.
     pub fn id_at(&self, now_ms: u64) -> Option<StreamId> {
         if now_ms > self.last_id.ms { Some(StreamId::new(now_ms, 0)) } else { self.last_id.next() }
     }
 
-    /// Adds an entry. `fields` are fields and values in turn.
+    /// Appends an entry. `fields` alternates fields and values.
     ///
     /// # Errors
     /// When it is too large.
@@ -142,7 +143,7 @@ impl StreamLog {
         assert!(id > self.last_id, "{id} is not above {}", self.last_id);
         assert!(fields.len().is_multiple_of(2), "each field has a value");
         let text: usize = fields.iter().map(|part| part.len()).sum();
-        // Twice the fields: a block's first entry stands there with them apart.
+        // Count the fields twice: a block's first entry also puts its field names in the header.
         let packed_max = 2 * text + (fields.len() + 8) * 2 * ELEMENT_OVERHEAD;
         if text + (fields.len() + 8) * ELEMENT_OVERHEAD > PACK_BYTES_MAX / 2 {
             return Err(StreamTooLong);
@@ -199,7 +200,7 @@ impl StreamLog {
         self.block_of(id).is_some_and(|(first, pack)| block::find(first, pack, id).is_some())
     }
 
-    /// Removes an entry by name; false if there is none.
+    /// Deletes an entry by ID. Returns whether it existed.
     pub fn remove(&mut self, id: StreamId) -> bool {
         let Some((first, pack)) = self.blocks.range_mut(..=id).next_back() else { return false };
         let first = *first;
@@ -221,7 +222,7 @@ impl StreamLog {
     }
 
     fn drop_block(&mut self, first: StreamId) {
-        let pack = self.blocks.remove(&first).expect("the block is there");
+        let pack = self.blocks.remove(&first).expect("the block exists");
         self.tail = None;
         self.block_bytes -= pack.allocated();
     }
@@ -234,15 +235,16 @@ impl StreamLog {
         self.first_id = first.map_or(StreamId::MIN, |entry| entry.id);
     }
 
-    /// Trims: how many entries went. `may_go` is asked for every entry that is about to go, if it
-    /// is given.
+    /// Trims the log and returns the number of entries removed. `may_remove`, if given, is called
+    /// for each candidate.
     pub(super) fn trim(
         &mut self,
         trim: &Trim,
         mut may_go: Option<&mut dyn FnMut(StreamId) -> bool>,
     ) -> u64 {
         if trim.approximate && may_go.is_some() {
-            // As Redis 8.2 has it: only blocks go, and with references no block goes as one.
+            // As in Redis 8.2: approximate trimming only drops whole blocks, which reference checks
+            // prevent.
             return 0;
         }
         let mut removed = 0;
@@ -288,7 +290,7 @@ impl StreamLog {
         removed
     }
 
-    /// Removes those entries at the beginning of a block that are beyond the trim's end.
+    /// Removes the block's leading entries up to the trim threshold.
     fn trim_block(
         &mut self,
         first: StreamId,
@@ -296,7 +298,7 @@ impl StreamLog {
         may_go: &mut dyn FnMut(StreamId) -> bool,
     ) -> u64 {
         let mut left = self.length;
-        let pack = self.blocks.get_mut(&first).expect("the block is there");
+        let pack = self.blocks.get_mut(&first).expect("the block exists");
         let mut places = Vec::new();
         let mut cursor = block::Cursor::new(first, pack);
         while let Some(entry) = cursor.next() {
@@ -313,7 +315,7 @@ impl StreamLog {
             }
         }
         let went = places.len() as u64;
-        // A block that only has removed entries left stays, as in Redis: it counts as begun.
+        // As in Redis, a block left with only tombstones is kept and counts as partly filled.
         if went > 0 {
             self.block_bytes -= pack.allocated();
             block::remove(pack, &places);
@@ -324,7 +326,7 @@ impl StreamLog {
         went
     }
 
-    /// The entries from `start` to `end`, both included.
+    /// The entries in `start..=end`.
     pub fn range(&self, start: StreamId, end: StreamId) -> Entries<'_> {
         let from = self.block_of(start).map_or(start, |(first, _)| first);
         let blocks = if from <= end {
@@ -335,14 +337,14 @@ impl StreamLog {
         Entries { blocks, current: None, start, end }
     }
 
-    /// The entries from `end` to `start`, backwards, both included.
+    /// The entries in `start..=end`, in reverse order.
     pub fn range_back(&self, start: StreamId, end: StreamId) -> EntriesBack<'_> {
         let reaches_tail = self.blocks.last_key_value().is_some_and(|(first, _)| *first <= end);
         let last = self.tail.filter(|_| reaches_tail).map(|tail| tail.last);
         EntriesBack { blocks: self.range(start, end).blocks, current: None, last, start, end }
     }
 
-    /// The number of entries ever added up to `id`, as far as that can be told.
+    /// The number of entries ever added up to `id`, if it can be determined.
     pub fn position_of(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -366,7 +368,7 @@ impl StreamLog {
         }
     }
 
-    /// Whether an entry was removed by name from `start` on, among those that are left.
+    /// Whether an explicit deletion left a gap in the remaining entries at or after `start`.
     pub fn has_gaps_from(&self, start: StreamId) -> bool {
         self.length > 0
             && self.max_deleted_id != StreamId::MIN
@@ -374,20 +376,20 @@ impl StreamLog {
             && start <= self.max_deleted_id
     }
 
-    /// How many blocks there are.
+    /// Number of blocks.
     pub fn block_count(&self) -> usize {
         self.blocks.len()
     }
 
-    /// The blocks with their first ids, as RDB files have them.
+    /// The blocks with their first IDs, for RDB serialization.
     pub fn blocks(&self) -> impl ExactSizeIterator<Item = (StreamId, &Pack)> {
         self.blocks.iter().map(|(first, pack)| (*first, pack))
     }
 
-    /// Adds a block from outside behind those that are there.
+    /// Validates and appends an untrusted block.
     ///
     /// # Errors
-    /// When the bytes are no block, or do not belong behind the others.
+    /// If the block is malformed or out of order.
     pub fn push_block(&mut self, first: StreamId, bytes: &[u8]) -> Result<(), InvalidPack> {
         let pack = Pack::from_untrusted(bytes)?;
         let last = block::check(first, &pack)?;
@@ -406,7 +408,7 @@ impl StreamLog {
         Ok(())
     }
 
-    /// The memory behind this.
+    /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.block_bytes + self.blocks.len() * INDEX_BYTES
     }
@@ -444,7 +446,7 @@ impl<'a> Iterator for Entries<'a> {
 pub struct EntriesBack<'a> {
     blocks: btree_map::Range<'a, StreamId, Pack>,
     current: Option<CursorBack<'a>>,
-    /// The place of the last entry in the first block to come, where it is known.
+    /// Offset of the last entry in the first block visited, if known.
     last: Option<usize>,
     start: StreamId,
     end: StreamId,

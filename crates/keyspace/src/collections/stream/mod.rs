@@ -1,8 +1,7 @@
-//! Streams: entries in the order of their ids, and groups of consumers that share them.
+//! Streams: entries ordered by ID, and consumer groups.
 //!
-//! The entries ([`StreamLog`]) are packed in blocks, as Redis packs them; the groups ([`StreamGroup`])
-//! know which entries they were given. A stream may be empty and yet hold ids and groups, so nothing
-//! removes it but its owner.
+//! Entries ([`StreamLog`]) are packed in blocks as in Redis; groups ([`StreamGroup`]) track
+//! deliveries. An empty stream still holds IDs and groups, so it is never deleted implicitly.
 
 mod block;
 mod group;
@@ -20,18 +19,18 @@ pub use id::StreamId;
 pub use idempotency::Idempotency;
 pub use log::{Entries, EntriesBack, StreamLog, StreamTooLong, Trim, TrimTo};
 
-/// What a group takes beside its name and contents, with its share of the index.
+/// Estimated memory per group, including index overhead but not its name or contents.
 const GROUP_BYTES: usize = size_of::<StreamGroup>() + 64;
 
-/// What becomes of the groups' knowledge of an entry that goes.
+/// How deleting an entry treats consumer group references to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum References {
-    /// They keep it (`KEEPREF`).
+    /// Keep the references (`KEEPREF`).
     #[default]
     Keep,
-    /// They lose it (`DELREF`).
+    /// Remove the references (`DELREF`).
     Remove,
-    /// The entry goes only if every group has read and acknowledged it (`ACKED`).
+    /// Delete the entry only if every group has read and acknowledged it (`ACKED`).
     Respect,
 }
 
@@ -40,9 +39,9 @@ pub enum References {
 pub struct Stream {
     log: StreamLog,
     groups: BTreeMap<Box<[u8]>, StreamGroup>,
-    /// What the groups take.
+    /// Memory used by the groups.
     group_bytes: usize,
-    /// The names that producers gave to entries, once there were any.
+    /// Producers' idempotency IDs, allocated on first use.
     idempotency: Option<Box<Idempotency>>,
 }
 
@@ -57,17 +56,17 @@ impl Stream {
         &self.log
     }
 
-    /// The entries, to change them without regard to the groups.
+    /// Mutable access to the entries, bypassing the groups.
     pub fn log_mut(&mut self) -> &mut StreamLog {
         &mut self.log
     }
 
-    /// The names that producers gave to entries, if there ever were any. No snapshot has them.
+    /// The idempotency state, if it was ever used. It is not included in snapshots.
     pub fn idempotency(&self) -> Option<&Idempotency> {
         self.idempotency.as_deref()
     }
 
-    /// The names that producers give to entries.
+    /// The idempotency state, created if necessary.
     pub fn idempotency_mut(&mut self) -> &mut Idempotency {
         self.idempotency.get_or_insert_default()
     }
@@ -77,12 +76,12 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    /// The group of this name.
+    /// Looks up a group by name.
     pub fn group(&self, name: &[u8]) -> Option<&StreamGroup> {
         self.groups.get(name)
     }
 
-    /// Changes the group of this name, with a look at the entries.
+    /// Modifies the named group, with read access to the entries.
     pub fn with_group<R>(
         &mut self,
         name: &[u8],
@@ -95,7 +94,7 @@ impl Stream {
         Some(result)
     }
 
-    /// Adds a group; false if there is one of this name.
+    /// Adds a group. Returns `false` if it already exists.
     pub fn add_group(&mut self, name: &[u8], group: StreamGroup) -> bool {
         if self.groups.contains_key(name) {
             return false;
@@ -105,7 +104,7 @@ impl Stream {
         true
     }
 
-    /// Removes a group; false if there was none.
+    /// Removes a group. Returns whether it existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else { return false };
         self.group_bytes -= GROUP_BYTES + name.len() + group.heap_bytes();
@@ -117,8 +116,8 @@ impl Stream {
         self.groups.values().any(|group| group.last_id < id || group.pending(id).is_some())
     }
 
-    /// Removes an entry by name, as `references` says: whether it was there and went. With
-    /// [`References::Remove`] the groups forget it even if it was not there.
+    /// Deletes an entry by ID according to `references` and returns whether it was deleted.
+    /// [`References::Remove`] clears the groups' references even if the entry does not exist.
     pub fn remove(&mut self, id: StreamId, references: References) -> bool {
         match references {
             References::Keep => {}
@@ -129,7 +128,7 @@ impl Stream {
         self.log.remove(id)
     }
 
-    /// Trims: how many entries went.
+    /// Trims the stream and returns the number of entries removed.
     pub fn trim(&mut self, trim: &Trim, references: References) -> u64 {
         let Stream { log, groups, group_bytes, .. } = self;
         match references {
@@ -157,14 +156,14 @@ impl Stream {
         (self.log.trim(trim, Some(&mut may_go)), last)
     }
 
-    /// How many entries the group has still to get, if that is known.
+    /// Number of entries not yet delivered to the group, if known.
     pub fn lag(&self, group: &StreamGroup) -> Option<i64> {
         let added = self.log.entries_added();
         if added == 0 || self.log.is_empty() {
             return Some(0);
         }
         if group.last_id < self.log.first_id() && self.log.max_deleted_id() < self.log.first_id() {
-            // All that is left is still to come.
+            // All remaining entries are undelivered.
             return Some(self.log.len() as i64);
         }
         let read = match group.entries_read {
@@ -174,13 +173,13 @@ impl Stream {
         Some(added as i64 - read as i64)
     }
 
-    /// How many allocations there are, about.
+    /// Approximate number of allocations.
     pub(crate) fn parts(&self) -> usize {
         let pending = self.groups.values().map(StreamGroup::pending_count).sum::<usize>();
         self.log.block_count() + pending
     }
 
-    /// The memory behind this.
+    /// Estimated heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         let names = self.idempotency.as_ref().map_or(0, |names| names.heap_bytes());
         self.log.heap_bytes() + self.group_bytes + names

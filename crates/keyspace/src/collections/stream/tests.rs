@@ -1,4 +1,4 @@
-//! A stream against a simple model of one.
+//! Model-based tests for streams.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +74,7 @@ fn listpack(pack: &Pack) -> Vec<u8> {
     bytes
 }
 
-/// The log as it comes back from its own blocks.
+/// Rebuilds the log from its serialized blocks.
 fn reloaded(log: &StreamLog) -> StreamLog {
     let mut copy = StreamLog::default();
     for (first, pack) in log.blocks() {
@@ -134,7 +134,7 @@ proptest! {
         }
         prop_assert_eq!(log.entries_added(), added);
         check(&reloaded(&log), &model);
-        // What a copy reserves is its own: emptying it counts down to nothing.
+        // A clone has its own memory accounting, which must reach zero when it is emptied.
         let mut copy = log.clone();
         model.keys().for_each(|id| assert!(copy.remove(*id)));
         copy.trim(&Trim { to: TrimTo::Length(0), approximate: false, limit: 0 }, None);
@@ -159,7 +159,7 @@ proptest! {
         bytes[at] = byte;
         let mut copy = StreamLog::default();
         if copy.push_block(first, &bytes).is_ok() {
-            // What was let in can be used.
+            // A block that passes validation must be usable.
             let ids: Vec<_> = copy.range(StreamId::MIN, StreamId::MAX).map(|e| shown(e).0).collect();
             prop_assert_eq!(ids.len() as u64, copy.len());
             prop_assert_eq!(copy.range_back(StreamId::MIN, StreamId::MAX).count(), ids.len());

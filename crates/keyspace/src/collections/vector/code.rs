@@ -1,26 +1,26 @@
-//! Vectors as they are kept: of length one, and coded to take less.
+//! Vector storage: normalized to unit length and optionally quantized.
 
 use slotward_hnsw::Rows;
 
 use super::distance::{bits_apart, dot, dot_codes};
 
-/// How the vectors of a set are kept.
+/// The storage format of a set's vectors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantization {
-    /// As they are: 32 bits for each dimension (`NOQUANT`).
+    /// Unquantized, 32 bits per dimension (`NOQUANT`).
     None,
-    /// In 8 bits, in parts of the largest (`Q8`).
+    /// 8 bits per dimension, scaled by the largest component (`Q8`).
     Int8,
-    /// In one bit, which is set above zero (`BIN`).
+    /// One bit per dimension, set if positive (`BIN`).
     Binary,
 }
 
-/// The largest code of eight bits.
+/// Maximum int8 code.
 const CODE_MAX: f32 = 127.0;
-/// Bytes before the codes of a row: the value that the largest code stands for.
+/// Size of an int8 row's range prefix: the value that the maximum code represents.
 pub(super) const RANGE_BYTES: usize = 4;
 
-/// A coded vector, lent. Rows of codes begin with their range.
+/// A borrowed quantized vector. Int8 rows start with their range.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum RowRef<'a> {
     F32(&'a [f32]),
@@ -28,7 +28,7 @@ pub(super) enum RowRef<'a> {
     Binary(&'a [u64]),
 }
 
-/// A coded vector, owned.
+/// An owned quantized vector.
 #[derive(Debug, Clone)]
 pub(super) enum Row {
     F32(Vec<f32>),
@@ -37,7 +37,7 @@ pub(super) enum Row {
 }
 
 impl Row {
-    /// Codes a vector of length one (or zero).
+    /// Quantizes a unit (or zero) vector.
     pub(super) fn of(unit: &[f32], quantization: Quantization) -> Row {
         match quantization {
             Quantization::None => Row::F32(unit.to_vec()),
@@ -56,7 +56,7 @@ impl Row {
         }
     }
 
-    /// A row from the form in which it travels, if it has the right size and makes sense.
+    /// Deserializes a row. Returns `None` for a wrong size or non-finite values.
     pub(super) fn from_bytes(
         bytes: &[u8],
         range: f32,
@@ -110,8 +110,8 @@ fn split_range(row: &[i8]) -> (f32, &[i8]) {
 }
 
 impl RowRef<'_> {
-    /// One minus the cosine of the angle between two vectors of a set: from 0, the same direction, to
-    /// 2, the opposite one. Of bits: how many differ, on the same scale.
+    /// Cosine distance, from 0 (same direction) to 2 (opposite). Binary vectors use the Hamming
+    /// distance on the same scale.
     #[inline]
     pub(super) fn distance(self, other: RowRef<'_>, dim: usize) -> f32 {
         match (self, other) {
@@ -122,11 +122,11 @@ impl RowRef<'_> {
                 (1.0 - dot_codes(a, b) as f32 * scale).clamp(0.0, 2.0)
             }
             (RowRef::Binary(a), RowRef::Binary(b)) => bits_apart(a, b) as f32 * 2.0 / dim as f32,
-            _ => unreachable!("the vectors of a set are of one kind"),
+            _ => unreachable!("all vectors in a set have the same quantization"),
         }
     }
 
-    /// What the codes stand for: a vector of about length one; of bits, 1 and -1.
+    /// Dequantizes to an approximately unit vector, or to components of ±1 for binary vectors.
     pub(super) fn decode(self, dim: usize) -> Vec<f32> {
         match self {
             RowRef::F32(row) => row.to_vec(),
@@ -140,7 +140,7 @@ impl RowRef<'_> {
         }
     }
 
-    /// The form in which the row travels; the range goes apart.
+    /// Serializes the row, without its range.
     pub(super) fn to_bytes(self) -> Vec<u8> {
         match self {
             RowRef::F32(row) => row.iter().flat_map(|x| x.to_le_bytes()).collect(),
@@ -149,7 +149,7 @@ impl RowRef<'_> {
         }
     }
 
-    /// What the largest code stands for, of codes.
+    /// The value that the maximum code represents (int8 only).
     pub(super) fn range(self) -> Option<f32> {
         match self {
             RowRef::Int8(row) => Some(split_range(row).0),
@@ -158,7 +158,7 @@ impl RowRef<'_> {
     }
 }
 
-/// The coded vectors of a set.
+/// A set's quantized vectors.
 #[derive(Clone)]
 pub(super) enum Vectors {
     F32(Rows<f32>),
@@ -201,7 +201,7 @@ impl Vectors {
         }
     }
 
-    /// Where a row begins, to be prefetched.
+    /// A row's address, for prefetching.
     #[inline]
     pub(super) fn address(&self, node: u32) -> *const u8 {
         match self.row(node) {
@@ -216,7 +216,7 @@ impl Vectors {
             (Vectors::F32(rows), Row::F32(row)) => rows.push(row),
             (Vectors::Int8(rows), Row::Int8(row)) => rows.push(row),
             (Vectors::Binary(rows), Row::Binary(row)) => rows.push(row),
-            _ => unreachable!("the vectors of a set are of one kind"),
+            _ => unreachable!("all vectors in a set have the same quantization"),
         }
     }
 

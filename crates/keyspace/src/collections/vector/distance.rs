@@ -1,21 +1,21 @@
-//! How far two coded vectors are from each other.
+//! SIMD distance kernels for quantized vectors.
 //!
-//! Every function gives the same bits on every machine: the sums are kept in a fixed number of lanes
-//! and added in a fixed order, whatever width the processor works in. A replica on another processor
-//! builds the same graph.
+//! Results are bit-identical on every machine: sums use a fixed number of lanes and a fixed
+//! reduction order, regardless of SIMD width. A replica on a different CPU therefore builds the
+//! same graph.
 #![allow(unsafe_code)]
 
 use slotward_types::widened;
 
-/// Sums that are kept side by side: four registers of eight.
+/// Number of parallel accumulators: four 8-lane SIMD registers.
 const LANES: usize = 32;
 
 widened! {
-    /// The scalar product.
+    /// Dot product.
     pub(super) fn dot(a: &[f32], b: &[f32]) -> f32 = dot_plain;
-    /// The scalar product of codes; exact, as long as there are at most 2^16 of them.
+    /// Dot product of int8 codes; exact for up to 2^16 dimensions.
     pub(super) fn dot_codes(a: &[i8], b: &[i8]) -> i32 = dot_codes_plain;
-    /// In how many bits these differ.
+    /// Hamming distance.
     pub(super) fn bits_apart(a: &[u64], b: &[u64]) -> u32 = bits_apart_plain;
 }
 

@@ -8,17 +8,17 @@ use slotward_types::prefetch;
 use super::VectorSet;
 use super::code::RowRef;
 
-/// A search keeps this many times fewer nodes in the upper layers than at the bottom. To keep just one is not enough:
-/// among many clusters it ends in a wrong one, and the links at the bottom seldom lead out of a cluster.
+/// Divisor for the beam width in the upper layers. A greedy descent is not enough: with many
+/// clusters it ends in the wrong one, and layer 0 links rarely leave a cluster.
 const SEARCH_NARROWING: usize = 12;
 
 impl VectorSet {
-    /// How many layers have rows, and not lists: layer 0 or none.
+    /// Number of layers whose links are stored in rows instead of lists: 1 (layer 0) or 0.
     pub(super) fn row_layers(&self) -> usize {
         usize::from(self.base.is_some())
     }
 
-    /// The nodes that a node is linked with in a layer that it is in.
+    /// A node's neighbours in `layer`, which must contain the node.
     #[inline]
     pub(super) fn links_at(&self, node: u32, layer: usize) -> &[u32] {
         match &self.base {
@@ -42,7 +42,7 @@ impl VectorSet {
         }
     }
 
-    /// Keeps the first links of a node.
+    /// Truncates a node's links to `count`.
     fn truncate(&mut self, node: u32, layer: usize, count: usize) {
         let lists_from = self.row_layers();
         match &mut self.base {
@@ -55,7 +55,7 @@ impl VectorSet {
         }
     }
 
-    /// How far two nodes are from each other.
+    /// Distance between two nodes.
     pub(super) fn between(&self, a: u32, b: u32) -> f32 {
         self.vectors.row(a).distance(self.vectors.row(b), self.shape.dim)
     }
@@ -66,8 +66,8 @@ impl VectorSet {
 
     // --- searching
 
-    /// The best node of the layers above `layer`, by always going to the nearest neighbour. New nodes are
-    /// placed this way: a replica repeats it, and has to come to the same graph whatever its version.
+    /// Greedily descends through the layers above `layer` and returns the nearest node found. Used
+    /// for inserts, which replicas replay, so it must give the same graph in every version.
     fn descend(&self, query: RowRef<'_>, entry: u32, layer: usize) -> Neighbour {
         let mut best = self.near(query, entry);
         for layer in (layer + 1..=self.level_at(entry)).rev() {
@@ -83,8 +83,8 @@ impl VectorSet {
         best
     }
 
-    /// The nearest `keep` nodes that are accepted, as well as the graph finds them by looking at no
-    /// more than `candidates` nodes closely.
+    /// Approximate search for the nearest `keep` accepted nodes, examining at most `candidates`
+    /// candidates.
     pub(super) fn search_graph(
         &self,
         query: RowRef<'_>,
@@ -107,7 +107,7 @@ impl VectorSet {
         walk.search_layer(0, keep, accept)
     }
 
-    /// The nearest `keep` nodes that are accepted, by looking at all.
+    /// Exact brute-force search for the nearest `keep` accepted nodes.
     pub(super) fn search_all(
         &self,
         query: RowRef<'_>,
@@ -128,7 +128,7 @@ impl VectorSet {
         best.into_sorted_vec()
     }
 
-    // --- growing
+    // --- insertion
 
     /// Links a new node, which has its vector and its rows but no links, in all its layers.
     pub(super) fn connect(&mut self, node: u32, effort: usize) {
@@ -158,7 +158,7 @@ impl VectorSet {
         }
     }
 
-    // --- shrinking
+    // --- removal
 
     /// Takes a node out of all its layers and links its neighbours with each other.
     pub(super) fn disconnect(&mut self, node: u32) {
@@ -170,7 +170,7 @@ impl VectorSet {
         }
     }
 
-    /// Tells the neighbours of a node that it has another number now. Its rows have moved already.
+    /// Updates the neighbours' links after a node's index has changed. Its rows have already moved.
     pub(super) fn renumber(&mut self, was: u32, is: u32) {
         for layer in 0..=self.level_at(is) {
             for index in 0..self.links_at(is, layer).len() {
@@ -216,7 +216,7 @@ impl LinksMut for VectorSet {
     fn remove_one_way(&mut self, from: u32, to: u32, layer: usize) {
         let links = self.links_mut(from, layer);
         let at = links.iter().position(|node| *node == to).expect("links go both ways");
-        // The order of links is kept: it is part of what a copy of the set has to repeat.
+        // Preserve link order: replicas must reproduce it.
         links.copy_within(at + 1.., at);
         let count = links.len() - 1;
         self.truncate(from, layer, count);

@@ -1,4 +1,4 @@
-//! Vector sets from outside: nothing is believed before it was checked.
+//! Loads and validates vector sets from untrusted input.
 
 use slotward_hnsw::LinksMut;
 
@@ -7,46 +7,46 @@ use super::{LEVEL_MAX, Projection, VectorSet, VectorShape};
 use crate::hash::collection_seed;
 use crate::table::mix;
 
-/// What was to become a vector set is none.
+/// Error for an invalid serialized vector set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a vector set is damaged")]
 pub struct InvalidVectors;
 
-/// An element as it travels.
+/// A serialized element.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoredVector {
-    /// By what number others link to it.
+    /// The ID that links refer to.
     pub id: u64,
-    /// Its name.
+    /// The element's name.
     pub name: Vec<u8>,
-    /// Its attributes.
+    /// The element's attributes.
     pub attributes: Option<Vec<u8>>,
-    /// The bytes of its coded vector.
+    /// The quantized vector's bytes.
     pub code: Vec<u8>,
-    /// What the largest code stands for; 0 where there are no such codes.
+    /// The int8 quantization range; 0 for other formats.
     pub range: f32,
-    /// The length that the vector had.
+    /// The original vector's L2 norm.
     pub norm: f32,
-    /// Its links in each layer that it is in, from layer 0 on.
+    /// Links per layer, starting at layer 0.
     pub layers: Vec<Vec<u64>>,
 }
 
-/// Puts a vector set together from its elements.
+/// Builds a vector set from serialized elements.
 #[derive(Debug)]
 pub struct VectorSetLoader {
     set: VectorSet,
     ids: Vec<(u64, u32)>,
-    /// The links of all elements and layers, by the numbers with which they travel.
+    /// The links of all elements and layers, as serialized IDs.
     links: Vec<u64>,
-    /// How many of them there are for each element and layer.
+    /// Link count per element and layer.
     counts: Vec<u32>,
 }
 
 impl VectorSetLoader {
-    /// A set of this shape.
+    /// Creates a loader for a set of this shape.
     ///
     /// # Errors
-    /// When there are no such sets.
+    /// If the shape is invalid or does not match the projection.
     pub fn new(
         shape: VectorShape,
         projection: Option<Projection>,
@@ -59,12 +59,12 @@ impl VectorSetLoader {
         Ok(VectorSetLoader { set, ids: Vec::new(), links: Vec::new(), counts: Vec::new() })
     }
 
-    /// How many links an element may have in a layer.
+    /// Maximum number of links per element in `layer`.
     pub fn links_max(&self, layer: usize) -> usize {
         self.set.capacity(layer)
     }
 
-    /// How many layers an element may be in.
+    /// Maximum number of layers.
     pub const fn layers_max() -> usize {
         LEVEL_MAX + 1
     }
@@ -72,7 +72,7 @@ impl VectorSetLoader {
     /// Adds an element.
     ///
     /// # Errors
-    /// When it cannot be one of this set.
+    /// If the element is invalid for this set or is a duplicate.
     pub fn push(&mut self, element: StoredVector) -> Result<(), InvalidVectors> {
         let set = &mut self.set;
         let shape = set.shape;
@@ -96,10 +96,10 @@ impl VectorSetLoader {
         Ok(())
     }
 
-    /// The set, once all elements are there.
+    /// Resolves the links and returns the set.
     ///
     /// # Errors
-    /// When links lead nowhere, do not go both ways or are there twice.
+    /// If a link is dangling, one-way or duplicated.
     pub fn finish(mut self) -> Result<VectorSet, InvalidVectors> {
         self.ids.sort_unstable();
         if self.ids.windows(2).any(|pair| pair[0].0 == pair[1].0) {
@@ -108,8 +108,8 @@ impl VectorSetLoader {
         let set = &mut self.set;
         let (mut links, mut counts) = (self.links.iter(), self.counts.iter());
         let mut seen = Vec::new();
-        // Each direction of a link adds what the other takes away. The seed is not known outside, so
-        // nobody can choose links whose sum is zero by chance.
+        // The hashes of a link's two directions cancel out. The seed is secret, so a client cannot
+        // craft one-way links that sum to zero.
         let (seed, mut sum) = (collection_seed(), 0u128);
         for number in 0..set.len() as u32 {
             for layer in 0..=set.level_at(number) {
@@ -145,7 +145,7 @@ impl VectorSetLoader {
     }
 }
 
-/// A number that stands for a link.
+/// Seeded hash of a link.
 fn link_word(seed: u64, low: u32, high: u32, layer: usize) -> u128 {
     let pair = u64::from(low) << 32 | u64::from(high);
     let first = mix(seed ^ mix(pair) ^ layer as u64);

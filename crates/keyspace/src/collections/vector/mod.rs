@@ -1,12 +1,11 @@
-//! Vector sets: names with a vector each, found by what lies near another vector.
+//! Vector sets: named vectors with similarity search.
 //!
-//! Vectors are scaled to length one and coded ([`Quantization`]); a graph over them finds neighbours
-//! without looking at all. A node of the graph has a number, the place of its rows; the last one moves
-//! into the place of one that is removed.
+//! Vectors are normalized and quantized ([`Quantization`]); an HNSW graph finds neighbours without
+//! a full scan. A node is identified by its row index. Removal moves the last node into the vacated
+//! index.
 //!
-//! **Invariants:** numbers have no holes; links go both ways; the same operations in the same order
-//! give the same set on every machine, its graph included, and so do operations on a set that was
-//! written and read back.
+//! **Invariants:** indexes are contiguous; links are bidirectional; the same sequence of operations
+//! gives the same set and graph on every machine, even across a save and reload.
 
 mod code;
 mod distance;
@@ -30,48 +29,48 @@ pub use projection::Projection;
 use crate::table::mix;
 use code::{Row, Vectors};
 
-/// Most dimensions of a vector. Sums of products of codes stay within 32 bits.
+/// Maximum vector dimension. Keeps int8 dot products within 32 bits.
 pub const DIM_MAX: usize = 1 << 16;
-/// Fewest and most links of a node in the upper layers.
+/// Minimum `M`, the link limit per node in the upper layers.
 pub const LINKS_MIN: usize = 4;
-/// Most links of a node in the upper layers; in layer 0 there may be twice as many.
+/// Maximum `M`. Layer 0 allows twice as many links.
 pub const LINKS_MAX: usize = 4096;
-/// Links if nothing is said.
+/// Default `M`.
 pub const LINKS_DEFAULT: usize = 16;
-/// Up to here each node has all its room for links of layer 0 in one place. Beyond, somebody who asks
-/// for much room and uses little would have a small command or payload take a lot of memory.
+/// Maximum `M` for which layer 0 links are preallocated in rows. With a larger `M`, a small command
+/// or payload could allocate a lot of unused memory.
 const ROW_LINKS_MAX: usize = 64;
 /// The highest layer.
 const LEVEL_MAX: usize = 15;
-/// About what an element takes in the index of names.
+/// Estimated memory per element in the name index.
 const NAME_BYTES: usize = 64;
 
-/// What all vectors of a set have in common.
+/// Parameters shared by all vectors in a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VectorShape {
-    /// Dimensions of a vector as it is kept.
+    /// Dimension of the stored vectors.
     pub dim: usize,
-    /// How vectors are kept.
+    /// The storage format.
     pub quantization: Quantization,
-    /// Most links of a node in the upper layers (`M`).
+    /// Maximum links per node in the upper layers (`M`).
     pub links_max: usize,
 }
 
 impl VectorShape {
-    /// Whether a set may have this shape.
+    /// Whether the parameters are within their limits.
     pub fn is_valid(&self) -> bool {
         (1..=DIM_MAX).contains(&self.dim) && (LINKS_MIN..=LINKS_MAX).contains(&self.links_max)
     }
 }
 
-/// An element but for its rows.
+/// Per-element data other than its vector, level and link rows.
 #[derive(Clone)]
 struct Node {
     name: Arc<[u8]>,
     attributes: Option<Box<[u8]>>,
-    /// The links of the layers that have no rows: those above 0, and 0 where there may be many.
+    /// Links not stored in rows: the upper layers, and layer 0 if `M` is large.
     lists: Box<[Vec<u32>]>,
-    /// The length that the vector had.
+    /// The original vector's L2 norm.
     norm: f32,
 }
 
@@ -84,20 +83,20 @@ impl Node {
     }
 }
 
-/// A vector to look for, coded as those of the set are.
+/// A query vector, quantized like the set's vectors.
 #[derive(Debug, Clone)]
 pub struct VectorQuery(Row);
 
-/// How to look for neighbours.
+/// The search strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VectorSearch {
-    /// Look at all elements.
+    /// Exact brute-force scan.
     All,
-    /// Follow the graph.
+    /// Approximate HNSW search.
     Graph {
-        /// How many of the best to keep on the way; more find better.
+        /// Beam width (`ef`). Higher values improve recall.
         effort: usize,
-        /// How many elements may be looked at more closely.
+        /// Maximum number of candidates to examine.
         candidates: usize,
     },
 }
@@ -110,18 +109,18 @@ pub struct VectorSet {
     vectors: Vectors,
     nodes: Rows<Node>,
     levels: Rows<u8>,
-    /// The links of layer 0, their count first, if there is room for not too many.
+    /// Layer 0 links, each row prefixed by its count. `None` if `M` exceeds `ROW_LINKS_MAX`.
     base: Option<Rows<u32>>,
     names: BTreeMap<Arc<[u8]>, u32>,
-    /// Where searches begin: of the nodes of the highest level the one with the lowest number.
+    /// The search entry point: the lowest-indexed node on the top level.
     entry: Option<u32>,
-    /// How many elements were ever added, replacements included.
+    /// Total number of inserts, including replacements.
     added: u64,
-    /// How many elements have attributes.
+    /// Number of elements with attributes.
     attributed: usize,
-    /// What nodes have allocated beside their rows.
+    /// Heap bytes of the nodes, excluding their rows.
     node_bytes: usize,
-    /// Tells sets apart within this process.
+    /// Identifies the set within this process.
     id: u64,
 }
 
@@ -129,10 +128,10 @@ impl VectorSet {
     /// An empty set.
     ///
     /// # Panics
-    /// If the shape is not valid, or a projection gives other vectors than the shape says.
+    /// If the shape is invalid or does not match the projection's output dimension.
     pub fn new(shape: VectorShape, projection: Option<Projection>) -> VectorSet {
         static IDS: AtomicU64 = AtomicU64::new(0);
-        assert!(shape.is_valid(), "a set of vectors has a shape within its limits");
+        assert!(shape.is_valid(), "invalid vector set shape");
         assert!(projection.as_ref().is_none_or(|projection| projection.output_dim() == shape.dim));
         VectorSet {
             shape,
@@ -152,42 +151,42 @@ impl VectorSet {
 
     // --- the set
 
-    /// What its vectors have in common.
+    /// The set's parameters.
     pub fn shape(&self) -> VectorShape {
         self.shape
     }
 
-    /// What vectors go through before they are kept.
+    /// The projection applied to vectors before they are stored.
     pub fn projection(&self) -> Option<&Projection> {
         self.projection.as_ref()
     }
 
-    /// How many dimensions vectors have that are given to it.
+    /// Dimension of input vectors, before projection.
     pub fn input_dim(&self) -> usize {
         self.projection.as_ref().map_or(self.shape.dim, Projection::input_dim)
     }
 
-    /// How many elements there are.
+    /// Number of elements.
     pub fn len(&self) -> usize {
         self.vectors.len()
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many elements have attributes.
+    /// Number of elements with attributes.
     pub fn attributed_len(&self) -> usize {
         self.attributed
     }
 
-    /// How many elements were ever added, replacements included.
+    /// Total number of inserts, including replacements.
     pub fn added(&self) -> u64 {
         self.added
     }
 
-    /// A number that no other set of this process has.
+    /// Identifies the set within this process.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -197,7 +196,7 @@ impl VectorSet {
         self.entry.map_or(0, |entry| self.level_at(entry))
     }
 
-    /// The memory behind this.
+    /// Estimated heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         let base = self.base.as_ref().map_or(0, Rows::heap_bytes);
         let rows = self.nodes.heap_bytes() + self.levels.heap_bytes() + base;
@@ -205,39 +204,39 @@ impl VectorSet {
         self.vectors.heap_bytes() + rows + projection + self.node_bytes
     }
 
-    // --- elements, by their numbers, which hold until the set changes
+    // --- access by element index, valid until the set is modified
 
-    /// The number of the element of this name.
+    /// Returns the index of the named element.
     pub fn find(&self, name: &[u8]) -> Option<u32> {
         self.names.get(name).copied()
     }
 
-    /// Its name.
+    /// The element's name.
     pub fn name(&self, element: u32) -> &[u8] {
         &self.node(element).name
     }
 
-    /// Its attributes.
+    /// The element's attributes.
     pub fn attributes(&self, element: u32) -> Option<&[u8]> {
         self.node(element).attributes.as_deref()
     }
 
-    /// The length that its vector had.
+    /// The original vector's L2 norm.
     pub fn norm(&self, element: u32) -> f32 {
         self.node(element).norm
     }
 
-    /// The bytes of its coded vector.
+    /// The quantized vector's bytes.
     pub fn code(&self, element: u32) -> Vec<u8> {
         self.vectors.row(element).to_bytes()
     }
 
-    /// What the largest code stands for, of codes of eight bits.
+    /// The quantization range (int8 only).
     pub fn code_range(&self, element: u32) -> Option<f32> {
         self.vectors.row(element).range()
     }
 
-    /// Its vector, as well as the code tells it; of bits, 1 and -1.
+    /// The dequantized vector. Binary vectors have components of ±1.
     pub fn vector(&self, element: u32) -> Vec<f32> {
         let norm = match self.shape.quantization {
             Quantization::Binary => 1.0,
@@ -247,22 +246,22 @@ impl VectorSet {
         unit.into_iter().map(|x| x * norm).collect()
     }
 
-    /// The highest layer that it is in.
+    /// The element's highest layer.
     pub fn level(&self, element: u32) -> usize {
         self.level_at(element)
     }
 
-    /// The elements that it is linked with in a layer that it is in.
+    /// The element's neighbours in `layer`, which must contain it.
     pub fn links(&self, element: u32, layer: usize) -> &[u32] {
         self.links_at(element, layer)
     }
 
-    /// How far two elements are from each other: from 0, the same direction, to 2.
+    /// Cosine distance between two elements, from 0 (same direction) to 2.
     pub fn distance(&self, a: u32, b: u32) -> f32 {
         self.between(a, b)
     }
 
-    /// The elements between two names, in the order of the names' bytes.
+    /// The element names in a range, in lexicographic order.
     pub fn range<'s>(
         &'s self,
         from: Bound<&[u8]>,
@@ -280,23 +279,23 @@ impl VectorSet {
         range.into_iter().flatten().map(|(name, _)| &**name)
     }
 
-    // --- looking for neighbours
+    // --- nearest neighbour search
 
-    /// A vector to look for: of as many dimensions as [`VectorSet::input_dim`], or as are kept.
+    /// Builds a query from a vector of either [`VectorSet::input_dim`] or the stored dimension.
     ///
     /// # Panics
-    /// If it has another number of dimensions.
+    /// On a dimension mismatch.
     pub fn query(&self, vector: &[f32]) -> VectorQuery {
         let (unit, _) = if vector.len() == self.input_dim() {
             unit_of(&self.projected(vector))
         } else {
-            assert_eq!(vector.len(), self.shape.dim, "a query has the dimensions of its set");
+            assert_eq!(vector.len(), self.shape.dim, "query dimension mismatch");
             unit_of(vector)
         };
         VectorQuery(Row::of(&unit, self.shape.quantization))
     }
 
-    /// The vector of an element, to look for.
+    /// Builds a query from an element's vector.
     pub fn query_of(&self, element: u32) -> VectorQuery {
         let (unit, _) = unit_of(&self.vectors.row(element).decode(self.shape.dim));
         VectorQuery(Row::of(&unit, self.shape.quantization))
@@ -321,15 +320,16 @@ impl VectorSet {
         found.into_iter().map(|near| (near.node, near.distance as f32)).collect()
     }
 
-    // --- changing
+    // --- mutation
 
-    /// Adds an element, or gives it another vector: true if it is new. `effort` says how many
-    /// neighbours to consider. The vector has [`VectorSet::input_dim`] finite dimensions.
+    /// Inserts an element or replaces its vector, and returns `true` if it is new. `effort` is the
+    /// beam width (`efConstruction`). The vector must have [`VectorSet::input_dim`] finite
+    /// components.
     ///
     /// # Panics
-    /// If the vector has another number of dimensions.
+    /// On a dimension mismatch.
     pub fn insert(&mut self, name: &[u8], vector: &[f32], effort: usize) -> bool {
-        assert_eq!(vector.len(), self.input_dim(), "a vector has the dimensions of its set");
+        assert_eq!(vector.len(), self.input_dim(), "vector dimension mismatch");
         let (unit, norm) = unit_of(&self.projected(vector));
         let old = self.find(name).map(|node| self.take(node));
         let is_new = old.is_none();
@@ -342,14 +342,14 @@ impl VectorSet {
         is_new
     }
 
-    /// Removes the element of this name: false if there was none.
+    /// Removes the named element. Returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let Some(node) = self.find(name) else { return false };
         self.take(node);
         true
     }
 
-    /// Sets an element's attributes, or takes them away.
+    /// Sets or clears an element's attributes.
     pub fn set_attributes(&mut self, element: u32, attributes: Option<&[u8]>) {
         let node = &mut self.nodes.row_mut(element as usize)[0];
         self.node_bytes -= node.heap_bytes();
@@ -398,7 +398,7 @@ impl VectorSet {
         number
     }
 
-    /// Takes a node out; the last one gets its number.
+    /// Removes a node and moves the last one to its index.
     fn take(&mut self, number: u32) -> Node {
         self.disconnect(number);
         let node = self.node(number).clone();
@@ -418,7 +418,7 @@ impl VectorSet {
             self.renumber(last, number);
             self.entry = self.entry.map(|entry| match entry {
                 entry if entry == last => number,
-                // It may come before the entry now, which has to be the first of its level.
+                // The moved node may now precede the entry point, which must be first on its level.
                 entry if number < entry && self.level_at(number) == self.level_at(entry) => number,
                 entry => entry,
             });
@@ -426,7 +426,7 @@ impl VectorSet {
         node
     }
 
-    /// Of the nodes of the highest level but for this one, the first.
+    /// The first node on the highest level, excluding `node`.
     fn highest_but(&self, node: u32) -> Option<u32> {
         let others = (0..self.len() as u32).filter(|other| *other != node);
         others.max_by_key(|other| (self.level_at(*other), std::cmp::Reverse(*other)))
@@ -439,11 +439,10 @@ impl std::fmt::Debug for VectorSet {
     }
 }
 
-/// The vector of length one in the same direction, and the length. Of one without a direction: zeros,
-/// and 1, so that they stay zeros.
+/// Returns the unit vector and the L2 norm. A zero vector is returned unchanged, with norm 1.
 fn unit_of(vector: &[f32]) -> (Vec<f32>, f32) {
     let squares = vector.iter().map(|x| f64::from(*x) * f64::from(*x));
-    // As 32 bits first: what is divided by this and multiplied with it again is what it was.
+    // Round to `f32` first, so that normalizing and rescaling use the same factor.
     let norm = squares.sum::<f64>().sqrt() as f32;
     if norm == 0.0 {
         return (vector.to_vec(), 1.0);
@@ -451,8 +450,8 @@ fn unit_of(vector: &[f32]) -> (Vec<f32>, f32) {
     (vector.iter().map(|x| x / norm).collect(), norm)
 }
 
-/// The highest layer of a new element: each layer has about a quarter of the one below. Follows from
-/// what every copy of the set knows, so that all build the same graph.
+/// Picks a new element's level, so that each layer has about a quarter of the nodes below it.
+/// Depends only on replicated state, so that all replicas build the same graph.
 fn level_of(name: &[u8], elements: usize) -> usize {
     let mut hash = mix(elements as u64 ^ (name.len() as u64) << 32);
     for chunk in name.chunks(8) {

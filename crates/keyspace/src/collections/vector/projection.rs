@@ -1,24 +1,24 @@
-//! Random projections: vectors of fewer dimensions that lie about as far from each other.
+//! Random projection: dimensionality reduction that approximately preserves distances.
 
 use super::DIM_MAX;
 use crate::table::mix;
 
-/// Most numbers in a matrix: 64 MiB.
+/// Maximum number of matrix elements (64 MiB).
 const MATRIX_MAX: usize = 1 << 24;
-/// Where the sequence of signs begins; the same everywhere, so that replicas agree.
+/// Seed for the matrix signs. Fixed, so that replicas agree.
 const SEED: u64 = 0x51ed_270b_1df6_9c2f;
 
-/// A matrix that vectors are multiplied with.
+/// A projection matrix.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Projection {
     input_dim: usize,
-    /// One row for each dimension that comes out.
+    /// One row per output dimension.
     matrix: Box<[f32]>,
 }
 
 impl Projection {
-    /// The projection between these dimensions: signs that follow from their place, scaled so that
-    /// lengths stay what they are on the average. `None` if there are too many dimensions.
+    /// Builds a matrix of deterministic pseudo-random signs, scaled so that each row has unit
+    /// length. Returns `None` if the dimensions are out of range.
     pub fn new(input_dim: usize, output_dim: usize) -> Option<Projection> {
         if !Self::is_valid(input_dim, output_dim) {
             return None;
@@ -38,7 +38,7 @@ impl Projection {
             && input_dim * output_dim <= MATRIX_MAX
     }
 
-    /// A projection from the bytes of its matrix, if they make sense.
+    /// Deserializes and validates a projection matrix.
     pub fn from_bytes(input_dim: usize, output_dim: usize, bytes: &[u8]) -> Option<Projection> {
         let (numbers, []) = bytes.as_chunks::<4>() else { return None };
         if !Self::is_valid(input_dim, output_dim) || numbers.len() != input_dim * output_dim {
@@ -53,12 +53,12 @@ impl Projection {
         self.matrix.iter().flat_map(|x| x.to_le_bytes()).collect()
     }
 
-    /// How many dimensions go in.
+    /// The input dimension.
     pub fn input_dim(&self) -> usize {
         self.input_dim
     }
 
-    /// How many come out.
+    /// The output dimension.
     pub fn output_dim(&self) -> usize {
         self.matrix.len() / self.input_dim
     }

@@ -1,11 +1,11 @@
-//! The graph against a look at everything, and what must hold after any change.
+//! Tests graph recall against brute force, and the invariants after each mutation.
 
 use slotward_hnsw::LinksMut;
 
 use super::*;
 use proptest::prelude::*;
 
-/// Numbers that follow from a seed.
+/// A seeded pseudo-random number generator.
 struct Noise(u64);
 
 impl Noise {
@@ -14,7 +14,7 @@ impl Noise {
         mix(self.0)
     }
 
-    /// A number of a bell curve, near enough.
+    /// An approximately normally distributed sample.
     fn number(&mut self) -> f32 {
         let part = |bits: u64| (bits & 0xffff) as f32 / 65_536.0;
         let bits = self.next();
@@ -40,7 +40,7 @@ fn set_of(count: usize, shape: VectorShape, seed: u64) -> VectorSet {
     set
 }
 
-/// Which part of the ten nearest the graph finds, over many queries.
+/// Mean recall@10 over many queries.
 fn recall(set: &VectorSet, effort: usize, seed: u64) -> f64 {
     let mut noise = Noise(seed);
     let (mut found, mut all) = (0, 0);
@@ -49,7 +49,7 @@ fn recall(set: &VectorSet, effort: usize, seed: u64) -> f64 {
         let exact = set.search(&query, 10, VectorSearch::All, |_| true);
         let graph = VectorSearch::Graph { effort, candidates: usize::MAX };
         let near = set.search(&query, 10, graph, |_| true);
-        // Codes of one bit have many at the same distance: as near is as good.
+        // Binary quantization has many ties; any equally close result counts.
         let farthest = exact.last().map_or(0.0, |(_, distance)| *distance);
         found += near.iter().filter(|(_, distance)| *distance <= farthest).count();
         all += exact.len();
@@ -57,7 +57,7 @@ fn recall(set: &VectorSet, effort: usize, seed: u64) -> f64 {
     found as f64 / all as f64
 }
 
-/// Everything that must hold between two operations.
+/// Asserts all invariants.
 fn check(set: &VectorSet) {
     let mut attributed = 0;
     let mut node_bytes = 0;
@@ -80,7 +80,7 @@ fn check(set: &VectorSet) {
     assert_eq!(set.entry, set.highest_but(u32::MAX));
 }
 
-/// The set, written and read back.
+/// Serializes and reloads the set.
 fn copied(set: &VectorSet) -> VectorSet {
     let mut loader = VectorSetLoader::new(set.shape(), set.projection().cloned()).unwrap();
     for element in 0..set.len() as u32 {
@@ -154,7 +154,7 @@ fn what_is_left_after_many_removals_is_found() {
 
 #[test]
 fn crowds_do_not_cut_each_other_off() {
-    // A few tight crowds far from each other: links within a crowd must not push out all others.
+    // Tight, distant clusters: links within a cluster must not evict all links between clusters.
     let mut set = VectorSet::new(shape(16, Quantization::None, 8), None);
     let mut noise = Noise(9);
     let centres: Vec<Vec<f32>> = (0..10).map(|_| noise.vector(16)).collect();
@@ -349,7 +349,7 @@ proptest! {
         let mut names = std::collections::BTreeMap::new();
         for (index, (step, name)) in steps.into_iter().enumerate() {
             if index % 40 == 39 {
-                // What was written and read back is as good as the original.
+                // The reloaded set behaves like the original.
                 other = copied(&other);
                 prop_assert_eq!(graph(&set), graph(&other));
             }
@@ -399,7 +399,7 @@ fn the_right_one_of_many_clusters_is_found() {
         centres[number % centres.len()].iter().map(|x| 1.5 * x + noise.number()).collect()
     };
     let mut set = VectorSet::new(shape(64, Quantization::None, 4), None);
-    // A cluster has more vectors than a new one looks at, so few links lead out of it.
+    // A cluster is larger than the insert beam width, so few links leave it.
     for number in 0..centres.len() * 120 {
         assert!(set.insert(format!("e{number}").as_bytes(), &point(number), 24));
     }

@@ -1,4 +1,4 @@
-//! Nothing whose time has come is forgotten, whatever happened to it before.
+//! Checks that active expiry finds every expired key after any sequence of operations.
 
 use std::collections::BTreeMap;
 
@@ -8,29 +8,29 @@ use super::super::tests::World;
 use super::*;
 use crate::{DbSet, SetExpiry};
 
-/// Keys with their ends, by database and name.
+/// Expiry times by database and key.
 type Model = BTreeMap<(u16, String), Option<i64>>;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A string, with an end so many milliseconds from now or without one.
+    /// Sets a string, with an optional TTL in milliseconds.
     Set(u16, u16, Option<i64>),
-    /// Another end, or none.
+    /// Changes or clears the TTL.
     Expire(u16, u16, Option<i64>),
     Delete(u16, u16),
     Rename(u16, u16, u16),
-    /// To another database.
+    /// Moves the key to another database.
     Copy(u16, u16, u16),
-    /// So many keys that stay, or their removal: the table grows and shrinks.
+    /// Adds or removes persistent filler keys, to grow and shrink the table.
     Fill(u16, bool),
     Flush(u16),
     FlushAll,
     Swap(u16, u16),
-    /// All that is there is loaded into another keyspace that takes the place.
+    /// Reloads all data into a new keyspace that replaces the old one.
     Reload,
-    /// Time goes on, or the clock is put forward or back.
+    /// Moves the clock forwards or backwards.
     Clock(i64),
-    /// A look at what is due.
+    /// Runs an active expiry step.
     Expiry(usize),
 }
 
@@ -58,12 +58,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Names in two slots.
+/// Key names spread over two slots.
 fn name(key: u16) -> String {
     format!("{{{}}}{key}", if key.is_multiple_of(3) { "a" } else { "b" })
 }
 
-/// Works on a key; what turns out to be over on the way is gone from the model, too.
+/// Operates on a key and removes lazily expired keys from the model.
 fn on<R>(
     world: &World,
     model: &mut Model,
@@ -86,7 +86,7 @@ fn set(world: &World, model: &mut Model, db: u16, name: String, end: Option<i64>
     model.insert((db, name), end);
 }
 
-/// Removes the key and gives its end, if it is there and its time has not come.
+/// Removes the key and returns its expiry time, if it exists and has not expired.
 fn take(world: &World, model: &mut Model, db: u16, name: &str) -> Option<Option<i64>> {
     let taken = on(world, model, (db, name), |db, key| db.take(key));
     let known = model.remove(&(db, name.to_owned()));
@@ -169,7 +169,7 @@ fn expire(world: &World, model: &mut Model, slot: Slot, budget: usize) -> usize 
     on(world, model, (0, name), |db, _| db.expire_due(slot, budget))
 }
 
-/// Removes all that is due and compares what is there with what should be.
+/// Runs expiry to completion and compares the keyspace with the model.
 fn check(world: &World, model: &mut Model) {
     let mut looks = 0;
     while let [slot, ..] = world.due(world.now.0)[..] {

@@ -1,4 +1,4 @@
-//! JSON read into values of Lua.
+//! Decodes JSON into Lua values.
 
 use std::ffi::c_int;
 
@@ -30,8 +30,8 @@ pub(super) fn decode(stack: Stack<'_>) -> c_int {
     1
 }
 
-/// Pushes what marks the lists of this call. The next call has another one, because scripts get
-/// hold of it and can do more with it than its guard notices.
+/// Pushes the metatable that marks arrays. Each call gets a new one, because scripts can obtain it
+/// and modify it in ways its guard does not catch.
 fn push_list_metatable(stack: Stack<'_>, settings: Settings) -> Option<c_int> {
     if !settings.mark_arrays {
         return None;
@@ -42,7 +42,7 @@ fn push_list_metatable(stack: Stack<'_>, settings: Settings) -> Option<c_int> {
     Some(stack.top())
 }
 
-/// What the input consists of.
+/// A JSON token.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Token {
     BeginObject,
@@ -66,7 +66,7 @@ enum Scalar {
 }
 
 impl Token {
-    /// What it is called in errors.
+    /// The token's name in error messages.
     fn name(self) -> &'static str {
         match self {
             Self::BeginObject => "T_OBJ_BEGIN",
@@ -85,7 +85,7 @@ impl Token {
     }
 }
 
-/// A table that is being filled. It lies on Lua's stack, under its last key if it is an object.
+/// A table being filled. It is on the Lua stack, below its current key if it is an object.
 #[derive(Clone, Copy)]
 enum Level {
     List { index: c_int },
@@ -95,22 +95,22 @@ enum Level {
 struct Reader<'a> {
     stack: Stack<'a>,
     settings: Settings,
-    /// A zero byte in it counts as its end, as everywhere in C.
+    /// A NUL byte terminates the input, as in C.
     input: &'a [u8],
     position: usize,
-    /// Where the last token begins, or what is wrong with it.
+    /// Offset of the last token, or of the error within it.
     token_start: usize,
-    /// The string that is being read, if it has escapes.
+    /// Scratch buffer for strings with escapes.
     text: Buffer<'a, u8>,
-    /// Tables in tables: no recursion, because the input decides how deep they go.
+    /// The open tables. An explicit stack avoids recursion to an input-controlled depth.
     levels: Buffer<'a, Level>,
-    /// Where on the stack the metatable of lists is, if they get one.
+    /// Stack index of the array metatable, if enabled.
     list_metatable: Option<c_int>,
     turns: Turns,
 }
 
 impl Reader<'_> {
-    /// Pushes the value that the whole input stands for.
+    /// Parses the whole input and pushes its value.
     fn document(&mut self) {
         let mut token = self.token();
         loop {
@@ -131,10 +131,10 @@ impl Reader<'_> {
         }
     }
 
-    /// Pushes a table to be filled; true, for the sake of its caller.
+    /// Pushes a table to fill. Always returns true, for the caller's convenience.
     fn open(&mut self, level: Level) -> bool {
         let depth = self.levels.len() as c_int + 1;
-        // Key, value, and what errors and buffers take.
+        // Stack slots for the key, the value, errors and buffers.
         if depth > self.settings.decode_depth_max || !self.stack.has_room(6) {
             self.stack.raise(format_args!(
                 "Found too many nested data structures ({depth}) at character {}",
@@ -150,8 +150,8 @@ impl Reader<'_> {
         true
     }
 
-    /// Puts the value on top where it belongs, unless it is a table that has just been opened, and
-    /// returns the token where the next value has to be; none if there is no table to fill.
+    /// Stores the top value in its parent, unless it is a newly opened table. Returns the first
+    /// token of the next value, or `None` if no table is open.
     fn advance(&mut self, mut opened: bool) -> Option<Token> {
         self.turns.spend(self.stack, 1);
         while let Some(level) = self.levels.last_mut() {
@@ -186,7 +186,7 @@ impl Reader<'_> {
         None
     }
 
-    /// Takes a key, which is on top, and the colon behind it; returns what comes then.
+    /// Consumes an object key (on top of the stack) and its colon. Returns the next token.
     fn key(&mut self, key: Token) -> Token {
         if key != Token::Scalar(Scalar::String) {
             self.unexpected(key, "object key string");
@@ -225,7 +225,7 @@ impl Reader<'_> {
         token
     }
 
-    /// A byte further on; zero behind the end.
+    /// Peeks `distance` bytes ahead; returns 0 past the end.
     fn byte(&self, distance: usize) -> u8 {
         self.input.get(self.position + distance).copied().unwrap_or(0)
     }
@@ -324,7 +324,7 @@ impl Reader<'_> {
     fn unicode(&mut self) -> Option<()> {
         let unit = self.unit(0)?;
         let (units, len) = match unit {
-            // Half of a letter: the other half has to follow.
+            // A surrogate: the second half of the pair must follow.
             0xd800..0xe000 => ([unit, self.unit(6)?], 12),
             _ => ([unit, 0], 6),
         };
@@ -334,7 +334,7 @@ impl Reader<'_> {
         Some(())
     }
 
-    /// The number in an escape like `\u0041`.
+    /// Parses the UTF-16 code unit of an escape like `\u0041`.
     fn unit(&self, distance: usize) -> Option<u16> {
         let digits = self.input.get(self.position + distance..)?.strip_prefix(b"\\u")?.get(..4)?;
         digits
@@ -343,9 +343,9 @@ impl Reader<'_> {
     }
 }
 
-/// A number that is written in a way that any parser reads alike; none if it takes a real parser.
+/// Fast path for short decimals that convert exactly. Returns `None` if `strtod` is needed.
 fn plain_number(text: &[u8]) -> Option<(f64, usize)> {
-    /// With so many digits, the number without its point and what it is divided by are exact.
+    /// Up to this many digits, both the mantissa and the power of ten are exact.
     const DIGITS_MAX: usize = 15;
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let (mut value, mut count, mut point) = (0_u64, 0, None);
@@ -379,7 +379,7 @@ fn plain_number(text: &[u8]) -> Option<(f64, usize)> {
 const POWERS: [f64; 16] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
-/// Whether C reads a number here that is none in JSON.
+/// Whether `text` starts with a number that C accepts but JSON does not.
 fn is_invalid_number(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let begins =

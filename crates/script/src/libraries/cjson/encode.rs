@@ -1,4 +1,4 @@
-//! Values of Lua written as JSON.
+//! Encodes Lua values as JSON.
 
 use std::ffi::c_int;
 
@@ -24,7 +24,7 @@ pub(super) fn encode(stack: Stack<'_>) -> c_int {
     1
 }
 
-/// A table that is being written. It lies on Lua's stack, under its last key if it is an object.
+/// A table being encoded. It is on the Lua stack, below its current key if it is an object.
 #[derive(Clone, Copy)]
 enum Level {
     List { next: c_int, len: c_int },
@@ -35,13 +35,13 @@ struct Writer<'a> {
     stack: Stack<'a>,
     settings: Settings,
     text: Buffer<'a, u8>,
-    /// Tables in tables: no recursion, because the script decides how deep they go.
+    /// The open tables. An explicit stack avoids recursion to a script-controlled depth.
     levels: Buffer<'a, Level>,
     turns: Turns,
 }
 
 impl Writer<'_> {
-    /// Writes the value on top, with all that is in it.
+    /// Encodes the top value, including nested values.
     fn value(&mut self) {
         loop {
             let opened = self.begin();
@@ -51,7 +51,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the value on top; of a table only the beginning, and true.
+    /// Encodes the top value. For a table, writes only the opening bracket and returns true.
     fn begin(&mut self) -> bool {
         let stack = self.stack;
         match stack.kind(-1) {
@@ -72,7 +72,7 @@ impl Writer<'_> {
 
     fn open(&mut self) {
         let depth = self.levels.len() as c_int + 1;
-        // Key, value, and what errors and buffers take.
+        // Stack slots for the key, the value, errors and buffers.
         if depth > self.settings.encode_depth_max || !self.stack.has_room(6) {
             self.stack.raise(format_args!("Cannot serialise, excessive nesting ({depth})"));
         }
@@ -89,7 +89,7 @@ impl Writer<'_> {
         self.levels.push(level);
     }
 
-    /// Leaves the next value on top, with what stands before it written; false after the last.
+    /// Pushes the next value after writing its separator and key. Returns false when done.
     fn advance(&mut self, mut opened: bool) -> bool {
         let stack = self.stack;
         self.turns.spend(stack, 1);
@@ -126,7 +126,7 @@ impl Writer<'_> {
         false
     }
 
-    /// The highest index of the table on top; none if it has to be an object.
+    /// Returns the highest index of the top table, or `None` if it must be encoded as an object.
     fn list_len(&self) -> Option<c_int> {
         let stack = self.stack;
         let (mut highest, mut count): (c_int, i64) = (0, 0);
@@ -139,7 +139,7 @@ impl Writer<'_> {
                 return None;
             }
             if key > highest.into() {
-                // What is too large becomes the lowest integer, and the table an object.
+                // An index that overflows becomes `c_int::MIN`, which makes the table an object.
                 highest = if key <= c_int::MAX.into() { key as c_int } else { c_int::MIN };
             }
             count += 1;
@@ -155,12 +155,12 @@ impl Writer<'_> {
     }
 }
 
-/// Whether the metatable of the empty table on top says that it is a list.
+/// Whether the metatable of the empty table on top marks it as an array.
 fn is_marked(stack: Stack<'_>) -> bool {
     if !stack.get_metatable(-1) {
         return false;
     }
-    // May call a function of the script: nothing here is shared with another call of ours.
+    // May run a metamethod. Reentrancy is safe, since no state is shared between calls.
     stack.get_field(-1, IS_LIST);
     let marked = stack.truth(-1);
     stack.pop(2);
@@ -204,9 +204,10 @@ fn number(stack: Stack<'_>, index: c_int, settings: Settings, text: &mut Buffer<
     text.extend(&digits[..len]);
 }
 
-/// Writes a number that has few decimals as C would, but faster; false if it is another.
+/// Fast path for numbers with few decimals; the output matches C's. Returns false for other
+/// numbers.
 fn short_number(number: f64, text: &mut Buffer<'_, u8>) -> bool {
-    // Below, C writes exponents; and zero may have a sign.
+    // C uses exponent notation below 1e-4, and zero may be negative.
     if number.abs() < 1e-4 && number.to_bits() != 0 {
         return false;
     }
@@ -215,7 +216,7 @@ fn short_number(number: f64, text: &mut Buffer<'_, u8>) -> bool {
         if scaled.abs() >= 1e14 {
             return false;
         }
-        // The double next to a number of at most 14 digits: rounded to 14 digits, it is that one.
+        // The double nearest to a decimal of at most 14 digits rounds back to that decimal.
         if scaled / power == number {
             let (digits, power) = (scaled.abs() as u64, power as u64);
             if number < 0.0 {
@@ -223,7 +224,7 @@ fn short_number(number: f64, text: &mut Buffer<'_, u8>) -> bool {
             }
             text.extend(itoa::Buffer::new().format(digits / power).as_bytes());
             if decimals > 0 {
-                // A 1 in front keeps the zeros that decimals begin with.
+                // A leading 1 preserves the fraction's leading zeros.
                 let mut buffer = itoa::Buffer::new();
                 text.push(b'.');
                 text.extend(&buffer.format(power + digits % power).as_bytes()[1..]);
@@ -263,7 +264,7 @@ fn escape(byte: u8, text: &mut Buffer<'_, u8>) {
     text.extend(&[b'\\', letter]);
 }
 
-/// Bytes that are not written as they are.
+/// Bytes that need escaping.
 static ESCAPED: [bool; 256] = {
     let mut escaped = [false; 256];
     let mut byte = 0;

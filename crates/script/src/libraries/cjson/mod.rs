@@ -33,14 +33,15 @@ const FUNCTIONS: &[Entry] = &[
     ),
 ];
 
-/// What a script may set. Each library that `cjson.new` makes has its own.
+/// Settings that a script can change. Each `cjson.new` instance has its own.
 #[derive(Clone, Copy)]
 struct Settings {
-    /// Whether a list with large holes becomes an object; otherwise that is an error.
+    /// Encode an excessively sparse array as an object instead of raising an error.
     sparse_convert: bool,
-    /// A hole is large if the highest index is more than this many times the count, or never (0).
+    /// An array is excessively sparse if its highest index exceeds this multiple of its element
+    /// count. 0 disables the check.
     sparse_ratio: c_int,
-    /// Up to this index no hole is large.
+    /// Arrays up to this length are never excessively sparse.
     sparse_safe: c_int,
     encode_depth_max: c_int,
     decode_depth_max: c_int,
@@ -49,13 +50,13 @@ struct Settings {
     decode_invalid_numbers: bool,
     /// Significant digits of a number.
     precision: c_int,
-    /// Whether lists remember that they are lists, so that empty ones are written as such.
+    /// Whether decoded arrays are marked, so that empty ones are re-encoded as arrays.
     mark_arrays: bool,
     /// Has no effect here: there is no buffer to keep.
     keep_buffer: bool,
 }
 
-/// What becomes of NaN and infinity.
+/// The encoding of NaN and infinity.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum InvalidNumbers {
     Refuse,
@@ -63,7 +64,7 @@ enum InvalidNumbers {
     Null,
 }
 
-/// Significant digits of a number, and the most that can be set.
+/// Default and maximum number of significant digits.
 const PRECISION: c_int = 14;
 
 const DEFAULTS: Settings = Settings {
@@ -79,32 +80,32 @@ const DEFAULTS: Settings = Settings {
     keep_buffer: true,
 };
 
-/// Where the functions of a library find its settings.
+/// Upvalue index of the settings.
 const SETTINGS: c_int = stack::kept_by_function(1);
 
-/// Where they find the metatable of the metatable of marked lists.
+/// Upvalue index of the guard: the metatable of the array metatable.
 const GUARD: c_int = stack::kept_by_function(2);
 
-/// The field by which a metatable says that a table is a list.
+/// The metatable field that marks a table as an array.
 const IS_LIST: &CStr = c"__is_cjson_array";
 
-/// Where Lua's registry keeps the settings of the library that every script sees.
+/// Registry key of the shared `cjson` instance's settings.
 const SHARED_SETTINGS: &CStr = c"cjson settings";
 
-/// The settings of the library that all scripts of an interpreter see.
+/// The settings of the `cjson` instance shared by an interpreter's scripts.
 pub struct SharedSettings(Kept<Settings>);
 
 impl SharedSettings {
-    /// Those of an interpreter that has the libraries.
+    /// Looks up the settings in an interpreter that has the libraries loaded.
     ///
     /// # Errors
-    /// When there is no memory.
+    /// If Lua is out of memory.
     pub fn of(lua: &mlua::Lua) -> mlua::Result<Self> {
         Kept::find(lua, |stack| stack.get_field(stack::REGISTRY, SHARED_SETTINGS)).map(Self)
     }
 
-    /// Sets them back, so that a script finds what its own text says and not what another one left
-    /// behind. To be called before each script: it costs nothing.
+    /// Restores the defaults, so that settings do not leak between scripts. Cheap; call it between
+    /// any two scripts.
     pub fn forget(&self) {
         self.0.set(DEFAULTS);
     }
@@ -143,7 +144,7 @@ fn push_library(stack: Stack<'_>) {
     stack.set_field(-2, c"_VERSION");
 }
 
-/// Pushes what makes an empty metatable one that marks lists and that scripts cannot change.
+/// Pushes the guard, which turns an empty metatable into a read-only array marker.
 fn push_guard(stack: Stack<'_>) {
     stack.push_table();
     stack.push_table();
@@ -157,7 +158,7 @@ fn push_guard(stack: Stack<'_>) {
     stack.set_field(-2, c"__metatable");
 }
 
-/// The settings, for a function that takes up to `count` arguments and sets them.
+/// Returns the settings for a setter that takes up to `count` arguments.
 fn settings_for(stack: Stack<'_>, count: c_int) -> Settings {
     if stack.top() > count {
         stack.raise_argument(count + 1, format_args!("found too many arguments"));
@@ -168,7 +169,7 @@ fn settings_for(stack: Stack<'_>, count: c_int) -> Settings {
 
 fn encode_sparse_array(stack: Stack<'_>) -> c_int {
     let mut settings = settings_for(stack, 3);
-    // One by one: those before a wrong one are in force.
+    // Apply one at a time: arguments before an invalid one still take effect.
     set_switch(stack, 1, &mut settings.sparse_convert);
     stack.set_kept(SETTINGS, settings);
     set_integer(stack, 2, &mut settings.sparse_ratio, 0, c_int::MAX);
@@ -222,12 +223,12 @@ fn encode_invalid_numbers(stack: Stack<'_>) -> c_int {
     1
 }
 
-/// Takes an integer from an argument that is not nil, and pushes what is in force then.
+/// Sets an integer from an argument unless it is nil, and pushes the resulting value.
 fn set_integer(stack: Stack<'_>, argument: c_int, setting: &mut c_int, min: c_int, max: c_int) {
     if stack.kind(argument) != Kind::Nil {
         let value = stack.check_integer(argument) as c_int;
         if !(min..=max).contains(&value) {
-            // Whichever argument it is.
+            // Always reports argument 1, as lua-cjson does.
             stack.raise_argument(1, format_args!("expected integer between {min} and {max}"));
         }
         *setting = value;
@@ -235,7 +236,7 @@ fn set_integer(stack: Stack<'_>, argument: c_int, setting: &mut c_int, min: c_in
     stack.push_number((*setting).into());
 }
 
-/// The same for a boolean, which may also be "on" or "off".
+/// Like [`set_integer`] for a boolean, which may also be "on" or "off".
 fn set_switch(stack: Stack<'_>, argument: c_int, setting: &mut bool) {
     match stack.kind(argument) {
         Kind::Nil => {}

@@ -1,10 +1,11 @@
-//! Sentinels that form a group under loss, delay, repetition, crashes, cuts and lost disks, by seed.
+//! Seeded simulation of group formation under message loss, delay, duplication, crashes, partitions
+//! and disk loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
-/// SplitMix64: the only source of chance here.
+/// SplitMix64, the only source of randomness.
 struct Random(u64);
 
 impl Random {
@@ -33,8 +34,8 @@ fn member(host: usize, disk: u8) -> Member {
     }
 }
 
-/// One place where a sentinel runs. What is in memory is lost in a crash; the ledger is not, unless
-/// the disk goes too: then it comes back as somebody else.
+/// A sentinel's host. A crash loses memory but keeps the ledger. After disk loss, the sentinel
+/// returns with a new id.
 struct Host {
     member: Member,
     disks: u8,
@@ -63,7 +64,7 @@ enum Body {
 struct Message {
     from: Member,
     to: usize,
-    /// For whom it is meant: another disk at the same place refuses it.
+    /// The recipient's id. A new id on the same host rejects the message.
     id: RaftId,
     from_host: usize,
     body: Body,
@@ -77,7 +78,7 @@ struct World {
     needed: usize,
     lossy: bool,
     lose_disks: bool,
-    /// Every plan that anybody ever took for decided.
+    /// Every plan that any sentinel considered chosen.
     decided: BTreeMap<GroupId, Plan>,
 }
 
@@ -111,7 +112,7 @@ impl World {
         }
     }
 
-    /// The ledger goes to disk; or the process dies before it is there, and nothing leaves.
+    /// Persists the ledger, or crashes first, in which case nothing is sent.
     fn persist(&mut self, host: usize) -> bool {
         if self.lossy && self.random.percent(2) {
             self.hosts[host].running = None;
@@ -156,7 +157,7 @@ impl World {
 
     fn attempt(&mut self, host: usize) {
         let group = GroupId(u128::from(self.random.next()));
-        // Who answered a moment ago: perhaps not everybody, and perhaps not the disk of now.
+        // The recently seen peers: possibly incomplete, possibly with stale ids.
         let mut others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
         while others.len() + 1 > self.needed && self.random.percent(30) {
             others.swap_remove(self.random.below(others.len()));
@@ -183,7 +184,7 @@ impl World {
                     self.deliver(message);
                 }
             }
-            // Once all is well, they wait for each other's answers before they try again.
+            // After healing, sentinels wait for replies before retrying.
             60..70 if self.lossy || self.wire.is_empty() => self.attempt(host),
             70..80 if self.hosts[host].running.is_none() => self.hosts[host].start(),
             80..82 if self.lossy => self.hosts[host].running = None,
@@ -200,8 +201,8 @@ impl World {
         }
     }
 
-    /// The groups to which a majority of their first members belong, disks included: those that
-    /// could elect a leader.
+    /// Counts the groups that could elect a leader: a majority of their initial members belong to
+    /// them, with their original disks.
     fn could_work(&self) -> usize {
         let belongs = |id: RaftId, group| {
             let found = self.hosts.iter().find(|host| super::super::raft_id(&host.member) == id);
@@ -260,9 +261,8 @@ fn of_groups_decided_around_lost_disks_only_one_can_ever_elect_a_leader() {
         }
         lost += world.hosts.iter().map(|host| usize::from(host.disks)).sum::<usize>();
         several += usize::from(world.decided.len() > 1);
-        // A disk lost while the group is being decided may make a second plan, as it would make a
-        // second history in Raft: but a sentinel belongs to one group, and three hosts hold one
-        // majority of two.
+        // Disk loss during formation may cause a second plan to be chosen, as it would fork a Raft
+        // log. But a sentinel belongs to one group, and three hosts hold only one majority.
         assert!(world.could_work() <= 1, "seed {seed}: {:?}", world.decided);
     }
     assert!(lost > 300, "{lost} disks were lost");
@@ -295,7 +295,8 @@ fn a_latecomer_learns_of_the_group_and_takes_part_in_no_other() {
     let decided = at_a.on_answer(idb, at_b.answer(accept)).unwrap();
     assert_eq!(at_a.group(), Some(GroupId(7)));
     assert_eq!(at_b.group(), None, "it has accepted, and not heard yet that this was decisive");
-    // The one who decided dies before it tells anybody; a third tries with the one who accepted.
+    // The proposer crashes before announcing the decision. A third sentinel retries with the
+    // acceptor.
     let prepare = at_c.begin(2, wish(8, &[(idb, &b), (idc, &c)])).unwrap();
     let accept = at_c.on_answer(idb, at_b.answer(prepare)).unwrap();
     at_c.on_answer(idb, at_b.answer(accept));
@@ -320,7 +321,7 @@ fn a_strangers_nonsense_is_no_plan() {
     let bad = Member { id: "x".into(), ..a.clone() };
     assert!(!Ask::Decided(plan(&[(id, bad.clone())])).is_sound(), "no id");
     assert!(!Answer::Formed(GroupId(1), Some(plan(&[(id, bad)]))).is_sound());
-    // A plan of another name than the group's is not kept, and does not end the process.
+    // A plan with a different group name is ignored without a panic.
     let mut formation = Formation::new(id, Ledger::default());
     formation.on_answer(5, Answer::Formed(GroupId(2), Some(plan(&[(id, a)]))));
     assert_eq!((formation.group(), formation.plan()), (Some(GroupId(2)), None));

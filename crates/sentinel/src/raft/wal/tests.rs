@@ -1,5 +1,5 @@
-//! Logs cut, torn, flipped and with files missing: what was synced comes back, or the start says why
-//! not.
+//! Truncated, torn, corrupted and missing segments: fsynced records are recovered, or startup fails
+//! with an error.
 
 use super::*;
 use crate::testing::TempDir;
@@ -122,8 +122,8 @@ fn a_failed_write_poisons_the_log() {
     assert!(wal.sync().is_err());
 }
 
-/// A log whose last batch was written and not synced; how long it was when it was last synced, and
-/// all records.
+/// Builds a log whose last batch is not fsynced. Returns its bytes, its fsynced length and all
+/// records.
 fn log_with_a_tail(dir: &TempDir) -> (Vec<u8>, usize, Vec<Record>) {
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = |n: u8| Record { kind: Kind::Vote, index: 0, payload: vec![n; 9] };
@@ -145,7 +145,7 @@ fn records_of(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
     fs::write(segment_path(dir.path(), 1), bytes).unwrap();
     let records = reopen(&dir)?;
     let again = reopen(&dir)?;
-    // The segment that is begun after a torn one repeats what it has to.
+    // The segment after a torn one repeats the carried records.
     assert_eq!(again[..records.len()], records, "what was read is read again");
     assert!(again[records.len()..].iter().all(|record| records.contains(record)));
     Ok(records)
@@ -168,7 +168,7 @@ fn a_log_cut_anywhere_gives_the_whole_records_before_the_cut() {
         if cut >= synced {
             assert!(kept >= 6, "nothing that was synced is lost, cut at {cut}");
         }
-        // A file may have grown before its content came: zeros in the place of what was not written.
+        // A file may be extended before its data is written, which leaves zeros.
         let mut zeros = whole.clone();
         zeros[cut.max(synced)..].fill(0);
         let kept = ends.iter().filter(|end| **end <= cut.max(synced)).count();
@@ -249,7 +249,7 @@ fn a_lost_segment_is_noticed_wherever_it_was() {
         }
         fs::write(&path, &bytes).unwrap();
     }
-    // The first may have been purged: the entries tell (see the log's own tests).
+    // The first may have been purged, which only the entries can show (see the log's tests).
     fs::remove_file(segment_path(dir.path(), 1)).unwrap();
     assert_eq!(reopen(&dir).unwrap().iter().filter(|r| r.kind == Kind::Entry).count(), 2);
 }
@@ -260,7 +260,7 @@ fn a_crash_between_two_segments_loses_nothing() {
     let all = three_segments(&dir);
     let (second, third) = (segment_path(dir.path(), 2), segment_path(dir.path(), 3));
     let (sealed, begun) = (fs::read(&second).unwrap(), fs::read(&third).unwrap());
-    // The next one is there, and the record that says so is cut short, or zeros.
+    // The next segment exists, and the seal record is truncated or zeroed.
     for cut in 0..RECORD_HEADER_BYTES {
         let end = sealed.len() - RECORD_HEADER_BYTES + cut;
         fs::write(&second, &sealed[..end]).unwrap();
@@ -270,14 +270,14 @@ fn a_crash_between_two_segments_loses_nothing() {
         fs::write(&second, &zeros).unwrap();
         assert!(reopen(&dir).unwrap() == all, "zeros from {cut}");
     }
-    // One byte of what was on disk before that: no torn seal.
+    // A corrupt byte in the durable part is not a torn seal.
     let mut damaged = sealed.clone();
     let last = sealed.len() - RECORD_HEADER_BYTES - 1;
     damaged[last] ^= 1;
     fs::write(&second, &damaged).unwrap();
     assert!(matches!(reopen(&dir), Err(WalError::Damaged { .. })));
     fs::write(&second, &sealed[..sealed.len() - RECORD_HEADER_BYTES]).unwrap();
-    // The next one is there in part only: the crash came before anything was written behind it.
+    // The next segment is incomplete: the crash happened while creating it.
     let first_entries: Vec<&Record> = all.iter().filter(|r| r.index < 3).collect();
     let whole = SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 1;
     for cut in 0..=whole {

@@ -1,4 +1,5 @@
-//! The task that owns the node's machine: one inbox, no lock.
+//! The task that owns the node's state machine. All input arrives through one channel, so no lock
+//! is needed.
 
 mod recovery;
 
@@ -32,86 +33,87 @@ use super::{ClusterChange, NotChanged, SentinelGroup, release, topology_file};
 use crate::node::Node;
 use crate::platform::clock;
 
-/// How often the machine looks at the clock while it waits for something: well under a heartbeat and the
+/// The tick interval while the state machine is not idle. Well below the heartbeat interval and the
 /// reconnect wait.
 const TICK: Duration = Duration::from_millis(10);
-/// How long a client that asked for a change waits for this node to learn of it.
+/// Maximum time that a client waits for its committed change to reach this node.
 const LEARN_WAIT: Duration = Duration::from_secs(2);
-/// How long a change that came too early is tried again, and how often.
+/// The total time and the interval for retrying a change that was requested too early.
 const ASK_AGAIN_FOR: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// How long a client waits for the sentinels to decide: a busy group is slow, and not to know is worse.
+/// Timeout for a client's proposal. Generous, because a busy group is slow and an unknown outcome
+/// is worse than a delay.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks for masters without replicas.
+/// The interval between checks for orphaned masters.
 const ORPHANS_EVERY: Millis = Millis(1000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
-const NO_MAJORITY: &str = "NOQUORUM most sentinels do not answer, so no failover is possible: start them, or run \
-slotward cluster recover";
-/// Between two attempts to write the node's state.
+const NO_MAJORITY: &str = "NOQUORUM a majority of sentinels is unreachable, so no failover is \
+    possible: start them, or run slotward cluster recover";
+/// The retry interval for writing the node's state.
 const STATE_RETRY: Duration = Duration::from_millis(200);
 
-/// What reaches the task.
+/// A message to the agent.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// For the machine.
+    /// An event for the state machine.
     Event(NodeEvent),
-    /// A stream to the sentinel at this address was opened; what is said goes in here.
+    /// A stream to the sentinel at this address opened. Carries its outgoing queue.
     StreamOpened(SentinelId, Arc<str>, mpsc::Sender<NodeMessage>),
-    /// It ended.
+    /// The stream closed.
     StreamClosed(SentinelId),
-    /// A client asks for a change, with who that is.
+    /// A client's change request, with the client's identity.
     Change(ClusterChange, String, oneshot::Sender<Result<String, NotChanged>>),
-    /// An operator asks what the sentinels know.
+    /// Requests the cluster status from the sentinels.
     Status(oneshot::Sender<Option<String>>),
-    /// An operator asks for the last topology that the node accepted.
+    /// Requests the last topology that the node accepted.
     LastTopology(oneshot::Sender<Option<String>>),
-    /// An operator has the sentinels' group rebuilt from it.
+    /// Requests a rebuild of the sentinel group from that topology.
     Rebuild(oneshot::Sender<Result<(), String>>),
-    /// A sentinel hears another process with this node's id.
+    /// A sentinel is connected to another process with this node's id.
     Duplicate,
-    /// The log has registered this later run of the node.
+    /// The log has registered this later incarnation of the node.
     Superseded(Incarnation),
-    /// An operator asks what happened.
+    /// Requests the cluster history.
     History { since_ms: u64, count: u64, to: oneshot::Sender<Option<String>> },
-    /// An entry whose fate shows in the topology.
+    /// Proposes an entry without waiting. The outcome shows in the topology.
     Propose(Entry),
-    /// What is served here is to be published anew.
+    /// Republishes the slot map to the data plane.
     PublishAgain,
-    /// What became of a change: who asked is answered when this node knows the version.
+    /// The outcome of a change. The client gets its reply once this node has that topology version.
     Settled(Waiter),
-    /// The settings have changed, and with them perhaps how this node, whose sentinels these are, is
-    /// to be known. The sender is dropped when that shows here.
+    /// The settings changed, and possibly this node's registration with the given sentinel group.
+    /// The sender is dropped once the change is visible locally.
     Announce(Option<SentinelGroup>, std::sync::mpsc::Sender<()>),
-    /// These are the sentinels now.
+    /// Replaces the list of sentinels.
     Sentinels(Vec<SentinelAddress>),
-    /// The process is to stop; told when it may.
+    /// Requests shutdown. The sender is notified when the process may exit.
     Stop(oneshot::Sender<()>),
-    /// It is not to stop after all.
+    /// Shutdown was aborted.
     StopCancelled,
-    /// An operator lets the node go although its sentinels cannot be asked.
+    /// An operator releases the node while its sentinels are unreachable.
     Release(Released, oneshot::Sender<Result<(), String>>),
     /// The node is a plain server now.
     Released,
 }
 
-/// A client that waits for this node to learn of the change it asked for.
+/// A client waiting for its change to reach this node.
 #[derive(Debug)]
 pub(super) struct Waiter {
     version: u64,
     until: Instant,
-    /// Whether the node lets go of its data, now that it has left its shard.
+    /// Whether to flush the node's data after it has left its shard.
     then_empty: bool,
     answer: Result<String, NotChanged>,
     to: oneshot::Sender<Result<String, NotChanged>>,
 }
 
-/// What the task is made of.
+/// The agent's startup parameters.
 pub(super) struct Parts {
     pub(super) node: Arc<Node>,
     pub(super) file: StateFile,
     pub(super) topology_path: PathBuf,
     pub(super) config: NodeConfig,
-    /// This node as it wants to be known.
+    /// This node's desired registration.
     pub(super) myself: Registration,
     pub(super) sentinels: Vec<Sentinel>,
     pub(super) health: Arc<ArcSwap<Health>>,
@@ -123,7 +125,7 @@ struct Agent {
     machine: NodeMachine,
     myself: Registration,
     sentinels: Vec<Sentinel>,
-    /// The task that keeps the stream to each of them, by address.
+    /// The task that maintains each sentinel's stream, by address.
     stream_tasks: BTreeMap<Arc<str>, tokio::task::AbortHandle>,
     health: Arc<ArcSwap<Health>>,
     to_self: mpsc::UnboundedSender<Input>,
@@ -135,24 +137,24 @@ struct Agent {
     stopping: Vec<oneshot::Sender<()>>,
     emptied: Emptied,
     orphans: Orphans,
-    /// When they were last looked for.
+    /// The time of the last check for orphaned masters.
     orphans_at: Millis,
     effects: Vec<NodeEffect>,
     file: Arc<StateFile>,
     topology_path: PathBuf,
-    /// The last topology that the node accepted, also in an earlier run; written to `topology_path`.
+    /// The last accepted topology, possibly from an earlier incarnation. Persisted to
+    /// `topology_path`.
     accepted: watch::Sender<Arc<Topology>>,
-    /// Whether the log has ever known this run.
+    /// Whether this incarnation has ever been registered.
     was_registered: bool,
-    /// What has been logged.
+    /// The last logged state, to avoid duplicate messages.
     was_ahead: bool,
     is_superseded: bool,
-    /// Whether the last order has been given.
+    /// Whether the final order, the release, has been issued.
     is_released: bool,
 }
 
-/// Runs the node's side of the control plane until the process ends. To be called inside a
-/// `LocalSet`.
+/// Runs the node's side of the control plane until shutdown. Must be called inside a `LocalSet`.
 pub(super) async fn run(parts: Parts) {
     let Parts {
         node,
@@ -202,7 +204,7 @@ pub(super) async fn run(parts: Parts) {
     agent.connect_to(sentinels);
     let mut ticked = Instant::now();
     loop {
-        // To sentinels and replicas the node then looks frozen.
+        // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
         while agent.node.stalls.is_stuck() {
             tokio::time::sleep(TICK).await;
         }
@@ -220,8 +222,9 @@ pub(super) async fn run(parts: Parts) {
     }
 }
 
-/// Writes promises one after the other; one that a later one has overtaken is skipped. Each write is a whole new file,
-/// so one that failed can be repeated. Until it succeeds the node keeps the promise and does not act on it.
+/// Persists promises in order, skipping superseded ones. Each write replaces the whole file, so a
+/// failed one can be retried. Until it succeeds, the node honours the promise but does not act in
+/// the new epoch.
 async fn write_states(
     file: Arc<StateFile>,
     mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
@@ -238,7 +241,7 @@ async fn write_states(
             if attempt == 0 {
                 tracing::error!(
                     event = "disk-failed",
-                    advice = "make room in the folder of the setting dir; the node then goes on by itself",
+                    advice = "free disk space in the data directory (dir); the node then resumes automatically",
                     "cannot write the node's state: {error}"
                 );
             }
@@ -251,7 +254,7 @@ async fn write_states(
 }
 
 impl Agent {
-    /// When to look at the clock again.
+    /// The time of the next tick.
     fn next_tick(&self, last: Instant) -> Instant {
         let idle = match self.waiters[..] {
             [] => self.machine.idle_until().since(clock::boot_now()),
@@ -272,8 +275,8 @@ impl Agent {
         }
     }
 
-    /// Takes the place of the node that this one was before it lost its folder. Follows a master that has lost its replicas
-    /// or has taken this one's slots, if it is this node's turn.
+    /// Reassigns this node if needed: replaces its former identity after its directory was lost or,
+    /// if selected, replicates an orphaned master or the master that took its slots.
     fn adopt(&mut self, now: Millis) {
         let settings = &self.node.live.load().settings;
         let Some(topology) = self.machine.topology() else { return };
@@ -283,7 +286,7 @@ impl Agent {
             && (topology.shard_of(self.myself.member.node).is_some()
                 || !changes::has_keys(&self.node))
         {
-            tracing::info!(?step, "takes the place of the node that was at this address before");
+            tracing::info!(?step, "replacing the previous node at this address");
             let (to, _answer) = oneshot::channel();
             return self.on_change(step, String::new(), to);
         }
@@ -296,8 +299,8 @@ impl Agent {
         let heir = || heir().filter(|_| self.node.open_slots.is_empty());
         let orphan = self.orphans.whom_to_follow(now, me, seen, barrier);
         if let Some(master) = orphan.or_else(heir) {
-            tracing::info!(%master, "to follow a master that needs replicas, or has this one's slots");
-            // If it is refused, the next look tells whether that is still to be.
+            tracing::info!(%master, "migrating to a master that is orphaned or took this node's slots");
+            // If this is rejected, the next check retries if still needed.
             let (to, _answer) = oneshot::channel();
             self.on_change(ClusterChange::Replicate(master), String::new(), to);
         }
@@ -378,7 +381,7 @@ impl Agent {
         }
     }
 
-    /// What happens is for the machine; some of it is looked at here before.
+    /// Passes an event to the state machine, after handling the parts that concern the agent.
     fn on_event(&mut self, event: NodeEvent) {
         if let NodeEvent::FromSentinel(..) = event {
             self.node.moves.replica_slots.on_sentinel(clock::boot_now());
@@ -403,7 +406,7 @@ impl Agent {
         self.step(event);
     }
 
-    /// An operator lets the node go, which is right only if no sentinel answers.
+    /// Releases the node at an operator's request. Allowed only if no sentinel is reachable.
     fn release(&mut self, released: Released) -> Result<(), String> {
         if let Some(open) = self.streams.values().next() {
             return Err(release::ask_sentinel(&open.address));
@@ -412,7 +415,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Keeps streams to these sentinels, and to no others.
+    /// Maintains streams to exactly these sentinels.
     fn connect_to(&mut self, sentinels: Vec<Sentinel>) {
         let named = |name: &Arc<str>| sentinels.iter().any(|sentinel| sentinel.name() == name);
         self.stream_tasks.retain(|name, task| {
@@ -459,14 +462,14 @@ impl Agent {
             self.perform(effect);
         }
         self.effects = effects;
-        // After the orders that a newer topology led to.
+        // Must follow the orders caused by a newer topology.
         self.answer_waiters();
     }
 
     fn perform(&mut self, effect: NodeEffect) {
         match effect {
             NodeEffect::Persist(id, state) => {
-                // The writer ends only with an error that it has reported.
+                // The writer exits only after the agent's inbox has closed.
                 let _ended = self.disk.send((id, state));
             }
             NodeEffect::Broadcast(message) => {
@@ -487,17 +490,17 @@ impl Agent {
                 let secured = self.node.live.load().settings.tls_replication;
                 let known = self.machine.topology().and_then(|all| all.nodes.get(&master.node));
                 let port = known.map_or(port, |known| known.port_for(secured));
-                tracing::info!(%epoch, master = %master.node, host, port, "to follow a master");
+                tracing::info!(%epoch, master = %master.node, host, port, "starting replication from master");
                 self.order(Order::Follow { epoch, master, host, port });
             }
             NodeEffect::BecomeMaster { epoch } => {
-                tracing::info!(%epoch, "to become master");
+                tracing::info!(%epoch, "becoming master");
                 self.order(Order::BecomeMaster { epoch });
             }
             NodeEffect::Detach => self.order(Order::Detach),
             NodeEffect::Release(released) => {
                 self.is_released = true;
-                // The file may not be there.
+                // The file may not exist.
                 let _absent = std::fs::remove_file(&self.topology_path);
                 self.order(Order::Release(released));
             }
@@ -520,7 +523,7 @@ impl Agent {
                 match self.machine.role() {
                     NodeRole::Master | NodeRole::Halted => {
                         tracing::warn!(
-                            "nobody has taken this master's place: its shard stands still"
+                            "no replica took over from this master: its shard is unavailable"
                         );
                     }
                     NodeRole::Replica | NodeRole::Unassigned => {}
@@ -531,7 +534,7 @@ impl Agent {
         }
     }
 
-    /// The node was master in `epoch` and is no more: says what it executed and now lets go of.
+    /// Logs the writes discarded after this node was deposed as master of `epoch`.
     fn tell_left_behind(&self, epoch: Epoch, end: ReplOffset) {
         let me = self.machine.member();
         let shard = self.machine.topology().and_then(|topology| topology.shard_of(me.node));
@@ -540,26 +543,23 @@ impl Agent {
         let Some(Takeover { to, cut, .. }) = takeover else { return };
         let (taken, lost) = (cut.taken, end.0.saturating_sub(cut.taken.0));
         if lost == 0 {
-            tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has everything");
+            tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has all writes");
         } else {
             tracing::warn!(
                 %epoch, %taken, %end, to = %to.node,
-                "deposed: {lost} bytes that were executed here were not taken over and are discarded"
+                "deposed: discarding {lost} bytes of unreplicated writes"
             );
         }
     }
 
     fn order(&self, order: Order) {
-        assert!(
-            self.orders.send(order).is_ok(),
-            "orders are carried out as long as the agent lives"
-        );
+        assert!(self.orders.send(order).is_ok(), "the order task outlives the agent");
     }
 
     fn publish(&mut self, topology: Arc<Topology>) {
-        // Before the order to serve, if one follows.
+        // Must precede any order to serve.
         for kind in CommonKind::ALL {
-            // Elsewhere these are part of the data.
+            // Outside cluster mode, these are replicated with the data.
             let of_data = matches!(kind, CommonKind::Functions | CommonKind::Indexes);
             let is_common = !of_data || self.node.is_cluster();
             if is_common && self.data_plane.lacks(kind, &topology) {
@@ -577,7 +577,7 @@ impl Agent {
         self.node.moves.tell(MoveEvent::Topology(topology));
     }
 
-    /// Lines of the log say where this node belongs.
+    /// Adds this node's address, shard and epoch to the log context.
     fn name_log(&self, topology: &Topology) {
         let me = self.myself.member.node;
         let shard = topology.shard_of(me);
@@ -602,14 +602,14 @@ impl Agent {
             if then_empty && answer.is_ok() {
                 self.order(Order::Empty { answer, to });
             } else {
-                // The client may have gone.
+                // The client may have disconnected.
                 drop(to.send(answer));
             }
         }
     }
 
-    /// Whether the entry shrinks the in-sync set while a worker is blocked. The replica may have answered, and it is
-    /// needed as a successor.
+    /// Whether the entry shrinks the in-sync set while a worker is blocked. The replica may in fact
+    /// have acknowledged, and is needed as a successor.
     fn blames_replica(&self, entry: &Entry) -> bool {
         let Entry::SetInSync { shard, members, .. } = entry else { return false };
         let shard = self.machine.topology().and_then(|topology| topology.shards.get(shard));
@@ -624,7 +624,7 @@ impl Agent {
             {
                 Some((outcome, _)) => outcome,
                 None => {
-                    // Nobody took it; whoever wants it proposes again.
+                    // No sentinel accepted the proposal. The state machine retries if needed.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     Outcome::Unknown
                 }
@@ -646,7 +646,7 @@ impl Agent {
         });
     }
 
-    /// The sentinels, those that can be reached first.
+    /// Returns the sentinels, connected ones first.
     fn by_reach(&self) -> Vec<Sentinel> {
         let open = |sentinel: &Sentinel| {
             self.streams.values().any(|stream| stream.address == *sentinel.name())
@@ -667,7 +667,8 @@ impl Agent {
         });
     }
 
-    /// A client asks for a change: what can be said at once is, the rest becomes a proposal.
+    /// Handles a client's change request: replies immediately if possible, and otherwise proposes
+    /// an entry.
     fn on_change(
         &mut self,
         change: ClusterChange,
@@ -705,9 +706,9 @@ impl Agent {
     }
 }
 
-/// Proposes for a client: the version to wait for, and the answer. While there is no leader, and
-/// while a node that has just been started has not registered yet, it is tried again: tools that
-/// form a cluster of fresh nodes take the first refusal for the last word.
+/// Proposes an entry for a client, and returns the topology version to wait for and the reply.
+/// Retries while there is no leader or a new node has not registered yet, because tools that create
+/// a cluster treat the first error as final.
 pub(super) async fn ask(
     sentinels: &[Sentinel],
     me: NodeId,
@@ -719,7 +720,7 @@ pub(super) async fn ask(
         let refusal: NotChanged = match streams::propose(sentinels, (entry, by), CLIENT_PATIENCE)
             .await
         {
-            None => "ERR no sentinel takes changes at the moment; nothing was changed".into(),
+            None => "ERR no sentinel is accepting changes; nothing was changed".into(),
             Some((Outcome::Applied, version)) => return (version, Ok(answer)),
             Some((Outcome::Rejected(rejected), _)) if is_early(&rejected, me) => rejected.into(),
             Some((Outcome::Rejected(rejected), _)) => return (0, Err(rejected.into())),
@@ -735,7 +736,7 @@ pub(super) async fn ask(
     }
 }
 
-/// Whether a registration that is about to come would change this.
+/// Whether a pending registration could resolve this rejection.
 fn is_early(rejected: &Rejected, me: NodeId) -> bool {
     match rejected {
         Rejected::UnknownNode(node) => *node == me,
@@ -744,7 +745,7 @@ fn is_early(rejected: &Rejected, me: NodeId) -> bool {
     }
 }
 
-/// Which way a failover asked for by a client goes about it.
+/// The failover mode for a client's request.
 pub(super) fn mode(force: bool) -> FailoverMode {
     if force { FailoverMode::Takeover } else { FailoverMode::HandOver }
 }

@@ -1,4 +1,4 @@
-//! `CLUSTER MEET|ADDSLOTS|REPLICATE|…`: what a client asks for, as an entry of the log.
+//! Translates `CLUSTER MEET|ADDSLOTS|REPLICATE|…` into log entries.
 
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use slotward_types::{Epoch, NodeId, Slot};
 use super::{ClusterChange, agent};
 use crate::node::Node;
 
-/// What a change is judged by.
+/// The node state used to validate a change.
 pub(super) struct ChangeContext<'a> {
     pub(super) node: &'a Node,
     pub(super) topology: Option<&'a Arc<Topology>>,
     pub(super) me: Member,
     pub(super) role: NodeRole,
-    /// What all sentinels support.
+    /// The features supported by all sentinels.
     pub(super) features: Features,
 }
 
-/// What a change becomes.
+/// The action to take for a change.
 #[derive(Debug)]
 pub(super) enum Plan {
-    /// Put before the log, answered with this when it is applied; then the data may have to go.
+    /// Propose `entry` and send `reply` once it is applied. `then_empty` also flushes the data.
     Propose { entry: Box<Entry>, answer: String, then_empty: bool },
-    /// A failover is asked for.
+    /// Request a failover.
     Failover(FailoverMode),
     /// There is nothing to do.
     Done(String),
@@ -36,7 +36,7 @@ fn propose(entry: Entry) -> Result<Plan, String> {
     Ok(Plan::Propose { entry: Box::new(entry), answer: "OK".to_owned(), then_empty: false })
 }
 
-/// Turns a change into an entry, or refuses it for what this node knows.
+/// Translates a change into an entry, or rejects it based on local state.
 pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Plan, String> {
     let node = view.me;
     match change {
@@ -84,8 +84,8 @@ pub(super) fn has_keys(node: &Node) -> bool {
     (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0)
 }
 
-/// The host under which the node at this address has registered, if it has: the very word, or an address
-/// that the word resolves to.
+/// Returns the registered host of the node at this address, if any: `host` itself, or an IP address
+/// that it resolves to.
 pub(super) fn known_host(topology: &Topology, host: &str, port: u16) -> Option<String> {
     if topology.node_at(host, port).is_some() {
         return Some(host.to_owned());
@@ -95,8 +95,9 @@ pub(super) fn known_host(topology: &Topology, host: &str, port: u16) -> Option<S
     known.find(|ip| topology.node_at(ip, port).is_some())
 }
 
-/// `DELSLOTS`. In Redis it makes a node forget any slot's owner, and `redis-cli --cluster fix` relies on that for slots
-/// of a lost shard and for those that are half moved. Such slots keep their owner until an `ADDSLOTS` here takes them.
+/// `DELSLOTS`. In Redis it clears any slot's owner locally, and `redis-cli --cluster fix` relies on
+/// that for a lost shard's slots and for partially migrated ones. Here, such slots keep their owner
+/// until an `ADDSLOTS` on this node takes them.
 fn del_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
     let owner = slots
         .slots()
@@ -133,7 +134,7 @@ pub(crate) fn has_keys_in(node: &Node, slot: Slot) -> bool {
         .any(|db| node.keyspace.next_used_slot(DbIndex(db), slot) == Some(slot))
 }
 
-/// With sentinels of an older version the state stays with this node.
+/// With older sentinels, the slot's state is kept only on this node.
 fn open_slot(view: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
     if open.is_some() && !view.features.includes(Features::OPEN_SLOTS) {
         return Ok(Plan::Done("OK".to_owned()));
@@ -141,7 +142,8 @@ fn open_slot(view: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Re
     propose(Entry::SetOpenSlot { by: view.me, slot: slot.get(), open })
 }
 
-/// A master that imports a slot owns none of it, but has the only copy of the keys that have moved.
+/// Refuses to forget a live master that is importing a slot: it has the only copy of the migrated
+/// keys.
 fn forget(view: &ChangeContext<'_>, other: NodeId) -> Result<Plan, String> {
     let imported = view.topology.and_then(|topology| {
         let shard = topology.shard_of(other).filter(|shard| shard.master.node == other)?;
@@ -169,7 +171,7 @@ fn flush_slots(view: &ChangeContext<'_>) -> Result<Plan, String> {
 }
 
 fn reset(view: &ChangeContext<'_>) -> Result<Plan, String> {
-    // A replica that has just been forgotten is in no shard any more, but what it holds is still a copy.
+    // A just-forgotten replica is in no shard, but its data is still only a copy.
     let is_forgotten =
         view.role == NodeRole::Unassigned && view.node.replication.history().is_some();
     if view.role != NodeRole::Replica && !is_forgotten && has_keys(view.node) {
@@ -182,7 +184,7 @@ fn reset(view: &ChangeContext<'_>) -> Result<Plan, String> {
 }
 
 fn move_slots(view: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result<Plan, String> {
-    let topology = view.topology.ok_or("ERR this node does not know the cluster yet")?;
+    let topology = view.topology.ok_or("ERR this node has no cluster topology yet")?;
     let first = slots.slots().next().ok_or("ERR no slots to move")?;
     let source = topology.owner_of(first);
     let source = source.ok_or_else(|| format!("ERR Slot {first} has no node served"))?;
@@ -198,7 +200,7 @@ fn move_slots(view: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result
 
 fn bump_epoch(view: &ChangeContext<'_>) -> Result<Plan, String> {
     let Some(topology) = view.topology else {
-        return Err("ERR this node does not know the cluster yet".to_owned());
+        return Err("ERR this node has no cluster topology yet".to_owned());
     };
     let highest = topology.current_epoch();
     let has_highest = |shard: &&Shard| topology.config_epoch(shard) == highest;
@@ -230,7 +232,7 @@ fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     Ok(Plan::Failover(agent::mode(force)))
 }
 
-/// A node that has left its shard lets go of the data it held for it.
+/// Flushes the data of a node that has left its shard.
 pub(super) async fn empty(node: &Node) {
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);

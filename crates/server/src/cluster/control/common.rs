@@ -1,5 +1,5 @@
-//! What all nodes have alike is changed: the sentinels' log has it as a whole, and whoever changes it says which
-//! version that replaces.
+//! Compare-and-swap updates of cluster-wide state. The sentinels' log stores the whole payload, and
+//! each update names the version it replaces.
 
 use slotward_commands::CmdError;
 use slotward_topology::CommonKind;
@@ -8,17 +8,18 @@ use super::ClusterChange;
 use crate::node::Node;
 use crate::node::cluster_change::Attempts;
 
-/// For whoever is named in `by`: has `edit` make the payload anew, with the version that it replaces, until nobody else was faster.
+/// Updates cluster-wide state on behalf of `by`. `edit` returns the base version and the new
+/// payload, and is called again after a conflict.
 ///
 /// # Errors
-/// Those of `edit`, and what the sentinels say.
+/// Errors from `edit` or from the sentinels.
 pub(crate) async fn change_common<T>(
     node: &Node,
     by: String,
     kind: CommonKind,
     edit: impl Fn() -> Result<(u64, Vec<u8>, T), CmdError>,
 ) -> Result<T, CmdError> {
-    let control = node.control.get().expect("who shares with others has a control plane");
+    let control = node.control.get().expect("cluster-wide state requires a control plane");
     let attempts = Attempts::begin();
     loop {
         let (version, payload, done) = edit()?;

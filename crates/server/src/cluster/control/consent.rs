@@ -1,10 +1,10 @@
-//! Whether a plain server lets sentinels take it over.
+//! Decides whether a plain server accepts being taken over by sentinels.
 //!
-//! They ask what they remember, which may be long ago: in the meantime somebody may have released the node and have
-//! it follow another master. So the node looks for itself at what their log says now.
+//! Their request may be based on stale state: the node may since have been released and pointed at
+//! another master. The node therefore checks their current topology itself.
 //!
-//! **Invariant:** a node that follows a master outside the group is not taken over, and so never promoted in its place;
-//! nor is one that holds data of its own while the group has a master.
+//! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
+//! never promoted in that master's place), or if it has its own data while the group has a master.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,14 @@ use super::streams::Sentinel;
 use super::{SentinelGroup, changes, release};
 use crate::node::Node;
 
-/// For all sentinels together. Whoever asked waits for two seconds.
+/// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const PATIENCE: Duration = Duration::from_millis(900);
 
-/// Asks the sentinels about themselves. Gives whether their log does not have the group yet.
+/// Checks with the sentinels that this node may join. Returns whether the group is new to their
+/// log.
 ///
 /// # Errors
-/// The reply's text: why the node stays what it is.
+/// Returns the error reply if the node refuses.
 pub(super) async fn to_join(
     node: &Arc<Node>,
     sentinel_group: &SentinelGroup,
@@ -40,17 +41,17 @@ pub(super) async fn to_join(
             if is_member || shares_group(node, sentinel_group, &host, port).await {
                 return Ok(shard.is_none());
             }
-            Err(format!("ERR this node follows {host}:{port}, which is no server of {name}"))
+            Err(format!("ERR this node replicates {host}:{port}, which is not a member of {name}"))
         }
-        None if shard.is_some() && changes::has_keys(node) => {
-            Err(format!("ERR this node is master of data of its own, and {name} has a master"))
-        }
+        None if shard.is_some() && changes::has_keys(node) => Err(format!(
+            "ERR this node is a master with its own data, and {name} already has a master"
+        )),
         None => Ok(shard.is_none()),
     }
 }
 
-/// The newest topology that they know. Most of them have to answer: a node that gives up its role serves nothing
-/// until it has a lease from them.
+/// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves
+/// nothing until they grant it a lease.
 async fn ask_all(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> Result<Topology, String> {
     let connector = node.security.connector(&node.live.load().settings);
     let mut asked = JoinSet::new();
@@ -63,11 +64,11 @@ async fn ask_all(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> Result<Top
     let (answered, all) = (answers.len(), sentinel_group.sentinels.len());
     if answered <= all / 2 {
         return Err(format!(
-            "ERR only {answered} of {all} sentinels answer this node at their gRPC ports"
+            "ERR only {answered} of {all} sentinels are reachable from this node on their gRPC ports"
         ));
     }
     let newest = answers.into_iter().max_by_key(|topology| topology.version);
-    Ok(newest.expect("more than half have answered"))
+    Ok(newest.expect("a majority replied"))
 }
 
 fn is_member(topology: &Topology, shard: &Shard, host: &str, port: u16) -> bool {
@@ -76,7 +77,7 @@ fn is_member(topology: &Topology, shard: &Shard, host: &str, port: u16) -> bool 
     found.is_some_and(|found| shard.members.contains(&found.id))
 }
 
-/// Whether the master says itself that it belongs to the same group: it may be known there by another address.
+/// Whether the master itself reports the same group. It may be registered under another address.
 async fn shares_group(
     node: &Arc<Node>,
     sentinel_group: &SentinelGroup,
@@ -92,7 +93,7 @@ async fn shares_group(
     said.is_ok_and(|said| said.is_ok_and(|said| said == group_line(sentinel_group)))
 }
 
-/// What a node answers to `SLOTWARD GROUP`.
+/// The reply to `SLOTWARD GROUP`.
 pub(crate) fn group_line(sentinel_group: &SentinelGroup) -> String {
     format!("{} {}", sentinel_group.group, sentinel_group.name)
 }

@@ -1,22 +1,22 @@
-//! Masters that gave away their last slot: with their replicas they follow whoever got it, as in Redis, and are of
-//! use again.
+//! As in Redis, a master that loses its last slot becomes a replica of the new owner, together with
+//! its replicas.
 
 use slotward_topology::{Shard, ShardId, SlotRanges, Topology};
 use slotward_types::{Millis, NodeId};
 
-/// For how long a master has to be without slots: whoever empties it may be about to remove it.
+/// Minimum time without slots before migrating: the operator may be about to remove the node.
 const EMPTY_FOR: Millis = Millis(1000);
 
-/// What this node's shard had.
+/// Tracks whether this node's shard has lost all its slots.
 #[derive(Debug, Default)]
 pub(super) struct Emptied {
-    /// The slots that it had last.
+    /// The shard's last non-empty slot set.
     had: Option<(ShardId, SlotRanges)>,
     since: Option<Millis>,
 }
 
 impl Emptied {
-    /// Looks at every new topology.
+    /// Must be called for every new topology.
     pub(super) fn look(&mut self, now: Millis, me: NodeId, topology: &Topology) {
         match topology.shard_of(me) {
             Some(shard) if !shard.slots.is_empty() => {
@@ -25,12 +25,12 @@ impl Emptied {
             Some(shard) if self.taker(shard, topology).is_some() => {
                 self.since.get_or_insert(now);
             }
-            // Slots that it gave up, and that are nobody's, may be anybody's later.
+            // Forget slots that became unassigned: any shard may take them later.
             _ => *self = Emptied::default(),
         }
     }
 
-    /// The master that node `me` is to follow from now on, if it is one without slots.
+    /// Returns the master that `me` should replicate, if `me` is a master that lost its slots.
     pub(super) fn whom_to_follow(
         &self,
         now: Millis,
@@ -43,7 +43,7 @@ impl Emptied {
         self.taker(shard, topology).filter(|_| !gets_some)
     }
 
-    /// Who has what the shard had.
+    /// The master that now owns the shard's former slots.
     fn taker(&self, shard: &Shard, topology: &Topology) -> Option<NodeId> {
         let (_, had) = self.had.as_ref().filter(|(id, _)| *id == shard.id)?;
         had.slots().find_map(|slot| topology.owner_of(slot)).map(|taker| taker.master.node)
@@ -70,7 +70,7 @@ mod tests {
         SlotRanges::try_from(vec![(first, last)]).unwrap()
     }
 
-    /// Whom nodes 1 to 3 follow 0.9 and 1 seconds after the second shard got these slots of the first.
+    /// The migrations of nodes 1 to 3, 0.9 s and 1 s after shard 2 took these slots from shard 1.
     fn follow(taken: SlotRanges, change: impl Fn(&mut Topology)) -> (Vec<u8>, Vec<(u8, u8)>) {
         let (before, mut after) = (before(), before());
         after.shards.get_mut(&ShardId(1)).unwrap().slots.remove(&ranges(8, 9));

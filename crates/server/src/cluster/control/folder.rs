@@ -1,10 +1,10 @@
-//! The files that a node keeps under the number of its port, when it has another port than before.
+//! Renames a node's per-port files when its port changes.
 //!
-//! A node is who its folder says, not where it listens. So a folder with the files of one node is that node's,
-//! whichever port it is given now; its files get the new number.
+//! A node's identity comes from its directory, not its address. If the directory holds one node's
+//! files, they are renamed for the new port.
 //!
-//! **Invariant:** who a node is changes its name in one step. What else belongs to it follows, and is found at the next
-//! start if that was cut short.
+//! **Invariant:** the identity file is renamed atomically. The other files follow, and an
+//! interrupted rename is completed at the next start.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,10 +13,11 @@ use slotward_config::Settings;
 
 use super::SentinelGroup;
 
-/// Who the node is, and who uses that at the moment.
+/// The node's identity file and its lock file.
 const STATE: (&str, &str) = ("slotward-node-", ".state");
 const LOCK: (&str, &str) = ("slotward-node-", ".lock");
-/// What else it keeps: its group of sentinels, its own sentinel, what it decided alone, what all nodes have alike.
+/// The other per-port files, such as the sentinel group, embedded sentinel, local topology and
+/// cluster-wide state.
 const KEPT: [(&str, &str); 9] = [
     ("slotward-last-backup-", ""),
     ("slotward-keys-", ""),
@@ -35,7 +36,7 @@ fn name((before, after): Kind, port: u16) -> String {
     format!("{before}{port}{after}")
 }
 
-/// The ports under whose numbers there are files of this kind.
+/// Returns the ports that have a file of this kind.
 fn ports(dir: &Path, (before, after): Kind) -> std::io::Result<Vec<u16>> {
     let mut ports = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -47,7 +48,7 @@ fn ports(dir: &Path, (before, after): Kind) -> std::io::Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Gives the files of a node that had another port the number of the one that it has now, and makes them private.
+/// Renames the node's files if its port changed, and restricts their permissions.
 pub(super) fn follow_port(dir: &Path, settings: &Settings) -> std::io::Result<()> {
     // Version 0.2 created them with the umask.
     for kind in KEPT {
@@ -74,13 +75,14 @@ pub(super) fn follow_port(dir: &Path, settings: &Settings) -> std::io::Result<()
     Ok(())
 }
 
-/// Becomes the one node whose folder this is, if it is one's. False: it is a new node.
+/// Adopts the identity of the directory's only stopped node, if compatible. Returns false if this
+/// is a new node.
 fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     let port = settings.own_port();
     let mut free = Vec::new();
     for other in ports(dir, STATE)? {
         let lock = File::create(dir.join(name(LOCK, other)))?;
-        // Who runs has it locked.
+        // A running node holds the lock.
         if lock.try_lock().is_ok() {
             free.push((other, lock));
         }
@@ -92,13 +94,13 @@ fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
         {
             fs::rename(dir.join(name(STATE, *other)), dir.join(name(STATE, port)))?;
             fs::remove_file(dir.join(name(LOCK, *other)))?;
-            tracing::info!("this folder's node had port {other} and has {port} now");
+            tracing::info!("this node's port changed from {other} to {port}");
             Ok(true)
         }
         _ => {
             let ports: Vec<String> = free.iter().map(|(port, _)| port.to_string()).collect();
             tracing::warn!(
-                "this folder holds other nodes (ports {}) and none with port {port}: starts as a new one",
+                "this directory holds other nodes (ports {}) and none with port {port}: starting as a new node",
                 ports.join(", ")
             );
             Ok(false)
@@ -106,7 +108,8 @@ fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     }
 }
 
-/// Whether that node was one of a cluster if this one is. Who looks at its data with a server of another kind is not it.
+/// Whether that node had the same cluster mode. A server started in another mode to inspect the
+/// data must not adopt its identity.
 fn is_of_this_kind(dir: &Path, other: u16, settings: &Settings) -> bool {
     match SentinelGroup::read(dir, other) {
         Ok(Some(sentinel_group)) => sentinel_group.is_cluster() == settings.cluster_enabled,
@@ -115,7 +118,8 @@ fn is_of_this_kind(dir: &Path, other: u16, settings: &Settings) -> bool {
     }
 }
 
-/// Whether the data in the folder is under names that are not this node's: then several share it.
+/// Whether the directory has data files only under other names, which means that several nodes
+/// share it.
 fn has_other_data(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     let own = [&settings.dbfilename, &settings.appenddirname];
     if own.into_iter().any(|name| dir.join(name).exists()) {

@@ -1,17 +1,16 @@
-//! How nodes without a group of sentinels beside them become a cluster. The first that meets another
-//! founds a group; its sentinels live in the nodes, each of which brings one. `CLUSTER MEET` is all
-//! that clients see of it.
+//! Cluster formation without external sentinels. The first `CLUSTER MEET` bootstraps a sentinel
+//! group, and each node runs an embedded sentinel. This is transparent to clients.
 //!
 //! ```text
-//! asked: CLUSTER MEET other     ── SLOTWARD MEET id ip [its group] ──►  other
+//! node:  CLUSTER MEET other     ── SLOTWARD MEET id ip [its group] ──►  other
 //!                               ◄── the group of both ────────────────
 //! ```
 //!
-//! Who has no group takes the other's; if neither has one, the other founds it. Slots, epoch and
-//! functions of a node that was its own authority are entered in the group's log before it gives that up.
+//! A node without a group joins the other's; if neither has one, the other node bootstraps it. A
+//! node that was its own authority first writes its slots, epoch and functions to the group's log.
 //!
-//! **Invariant:** who decides about a node changes while [`Node::sentinel_group`] is held, and what it held as
-//! its own is in the group's log by then.
+//! **Invariant:** a node's authority changes only while [`Node::sentinel_group`] is held, and only
+//! after its local state is in the group's log.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -38,68 +37,68 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::services::pause::Paused;
 
-/// How long a node is tried again that is itself about to join others.
+/// Maximum time to retry a node that is itself joining a group.
 const BUSY_PATIENCE: Duration = Duration::from_secs(10);
-/// How long who asks waits for a node that changes its group.
+/// Maximum time that an incoming request waits for the group lock.
 const LOCK_PATIENCE: Duration = Duration::from_millis(200);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 const FOUND_PATIENCE: Duration = Duration::from_secs(10);
-/// How long commands are held at most while the node changes who decides about it.
+/// Maximum time that commands are paused while the node changes its authority.
 const HOLD: Millis = Millis(3000);
-/// The answer of a node that was told to meet itself.
+/// The reply of a node that meets itself.
 const MYSELF: &str = "MYSELF";
 const BUSY: &str = "TRYAGAIN this node is joining others";
 
-/// A sentinel that is to live in this process.
+/// The configuration of an embedded sentinel.
 pub struct SentinelSeat {
-    /// Where it keeps its log.
+    /// The directory for its log.
     pub dir: PathBuf,
-    /// The host at which others reach the node, and it.
+    /// The announced host of the node and the sentinel.
     pub host: String,
     /// The node's client port.
     pub port: u16,
-    /// The port that it listens on: that of the cluster bus.
+    /// The listening port, which is the cluster bus port.
     pub grpc_port: u16,
-    /// Others of its group. With none it founds one.
+    /// Other members of the group. If empty, it bootstraps a new group.
     pub seeds: Vec<SentinelAddress>,
-    /// To be told the group's name and where those who vote are reached: at first, and when that changes.
+    /// Called with the group's name and the voters' addresses, initially and on every change.
     pub on_group: HearOfGroup,
     /// The node's certificates and keys.
     pub connector: slotward_auth::Connector,
 }
 
-/// A sentinel that lives in this process.
+/// A handle to a running embedded sentinel.
 pub struct HostedSentinel {
-    /// Tells it where another sentinel of its group may be: `host:port`.
+    /// Gives the sentinel a possible peer address, as `host:port`.
     pub introduce: Box<dyn Fn(&str) + Send>,
-    /// Stops it.
+    /// Stops the sentinel.
     pub stop: Box<dyn FnOnce() + Send>,
 }
 
-/// Takes a group's name and the addresses of those who vote in it.
+/// A callback that receives a group's name and its voters' addresses.
 pub type HearOfGroup = Box<dyn Fn(&str, &[String]) + Send>;
-/// Starts one. Blocks until it runs.
+/// Starts an embedded sentinel, and blocks until it is running.
 pub type HostSentinel =
     Arc<dyn Fn(&Settings, SentinelSeat) -> anyhow::Result<HostedSentinel> + Send + Sync>;
 
-/// The sentinel that lives in this node, if one does.
+/// Manages this node's embedded sentinel, if any.
 pub(crate) struct Hosting {
     host: Option<HostSentinel>,
     running: Mutex<Option<HostedSentinel>>,
-    /// Keeps the sentinel's port until there is one: any outgoing connection might take it.
+    /// Reserves the sentinel's port until it starts, so that no outgoing connection takes it.
     port: Mutex<Option<Socket>>,
-    /// Its group's name, and who votes there.
+    /// The group's name and voters.
     voters: watch::Sender<Option<(String, Vec<String>)>>,
 }
 
 impl Hosting {
-    /// None lives here yet; `host` makes one.
+    /// Creates the manager. `host` starts the sentinel when needed.
     pub(crate) fn new(host: Option<HostSentinel>) -> Hosting {
         let voters = watch::Sender::new(None);
         Hosting { host, running: Mutex::default(), port: Mutex::default(), voters }
     }
 
-    /// Keeps a port for the sentinel that may come.
+    /// Reserves a port for a future sentinel.
     pub(super) fn keep_port(&self, port: u16) {
         let kept = Socket::new(Domain::IPV4, Type::STREAM, None).and_then(|socket| {
             socket.set_reuse_address(true)?;
@@ -108,16 +107,16 @@ impl Hosting {
         });
         match kept {
             Ok(socket) => *self.port.lock() = Some(socket),
-            Err(error) => tracing::warn!("the cluster bus cannot have port {port}: {error}"),
+            Err(error) => tracing::warn!("cannot reserve cluster bus port {port}: {error}"),
         }
     }
 
-    /// Whether a sentinel lives in this node.
+    /// Whether an embedded sentinel is running.
     pub(super) fn is_running(&self) -> bool {
         self.running.lock().is_some()
     }
 
-    /// Has it leave its group in order.
+    /// Shuts the sentinel down gracefully.
     pub(crate) fn stop(&self) {
         let running = self.running.lock().take();
         if let Some(sentinel) = running {
@@ -125,7 +124,7 @@ impl Hosting {
         }
     }
 
-    /// Tells it where another of its group may be.
+    /// Gives the sentinel a possible peer address.
     fn introduce(&self, host: &str, port: u16) {
         if let Some(sentinel) = &*self.running.lock() {
             let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
@@ -134,10 +133,10 @@ impl Hosting {
     }
 }
 
-/// `CLUSTER MEET`: brings the node at this address into this one's cluster, or this one into its.
+/// `CLUSTER MEET`: joins this node and the one at the given address into one cluster.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn meet(
     node: &Arc<Node>,
     host: String,
@@ -150,7 +149,7 @@ pub(crate) async fn meet(
         !control.is_local() && super::changes::known_host(map.topology(), &host, port).is_some()
     };
     let meeting = ClusterChange::Meet { host: host.clone(), port, cport };
-    // Nobody takes that while the sentinels have lost each other: then the two go on from the beginning.
+    // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
     if is_known && let Ok(answer) = control.change(meeting).await {
         return Ok(answer);
     }
@@ -160,7 +159,7 @@ pub(crate) async fn meet(
             Ok(Joined::Together) => break,
             Ok(Joined::Alone | Joined::Again) => return Ok("OK".to_owned()),
             Err(Apart::Refused(text)) if text == BUSY && Instant::now() < patience => {
-                // Two nodes that wait for each other do not come back at the same moment.
+                // Jitter, so that two nodes waiting for each other do not retry simultaneously.
                 let own = node.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
                 sleep(Duration::from_millis(20 + u64::from(own))).await;
             }
@@ -176,20 +175,20 @@ pub(crate) async fn meet(
     met.map_err(|refused| refused.text)
 }
 
-/// What comes of looking for another node.
+/// The outcome of the handshake.
 enum Joined {
     /// Both belong to one group.
     Together,
-    /// It was this node itself.
+    /// The address was this node's own.
     Alone,
-    /// They are in one cluster already, and their sentinels find each other again.
+    /// Both were already in one cluster, and their sentinels are reconnecting.
     Again,
 }
 
-/// Why two nodes do not come together.
+/// A failed handshake.
 enum Apart {
     Unreachable(std::io::Error),
-    /// The reply's text.
+    /// The error reply.
     Refused(String),
 }
 
@@ -228,7 +227,7 @@ async fn join_with(
         join(node, &mut own_group, SentinelGroup::from_words(&words)?).await?;
         return Ok(Joined::Together);
     }
-    // It may have moved, as this one may: whoever leads their sentinels has to be found first.
+    // Either node's address may have changed, so the sentinels must find their leader first.
     let answer = other.ask_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
     let (id, bus) = answer.split_once(' ').unwrap_or_default();
     if let Some(bus) = cport.or_else(|| bus.parse().ok()).or_else(|| port.checked_add(10_000)) {
@@ -236,13 +235,13 @@ async fn join_with(
     }
     let map = node.slot_map.load();
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
-    // A node that has not heard its sentinels since its start knows nobody. The other one has answered for the same
-    // group, which nobody joins without them: it belonged to it before.
+    // A node that has not reached its sentinels since startup has no topology. The peer reported
+    // the same group, which cannot be joined without them, so it was already a member.
     let is_again = map.topology().version == 0 || known.is_some_and(|known| known.met);
     Ok(if is_again { Joined::Again } else { Joined::Together })
 }
 
-/// The node's id, and the port at which others reach the sentinel that lives in it.
+/// Returns the node's id and its embedded sentinel's announced port.
 pub(crate) fn bus(node: &Node) -> String {
     let settings = &node.live.load().settings;
     let port = match settings.cluster_announce_bus_port {
@@ -253,10 +252,10 @@ pub(crate) fn bus(node: &Node) -> String {
     format!("{id} {port}")
 }
 
-/// Another node has been told to meet this one: they are to belong to one group. Gives that group.
+/// Handles `SLOTWARD MEET` from another node. Returns the group that both will belong to.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn met(
     node: &Arc<Node>,
     by: NodeId,
@@ -274,7 +273,7 @@ pub(crate) async fn met(
     match (&*own_group, theirs) {
         (Some(mine), Some(theirs)) if mine.group != theirs.group => {
             return Err(
-                "ERR the two nodes belong to clusters with sentinels of their own".to_owned()
+                "ERR the two nodes belong to clusters with different sentinel groups".to_owned()
             );
         }
         (Some(_), _) => {}
@@ -284,7 +283,7 @@ pub(crate) async fn met(
     Ok(own_group.iter().flat_map(SentinelGroup::to_words).collect::<Vec<_>>().join(" "))
 }
 
-/// Founds a group of which this node's sentinel is the first member, and joins it.
+/// Bootstraps a group with this node's sentinel as its first member, and joins it.
 async fn found(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
@@ -298,11 +297,11 @@ async fn found(
     let (group, voters) = formed
         .ok()
         .and_then(|known| known.ok()?.clone())
-        .ok_or("ERR the group of sentinels does not come about")?;
+        .ok_or("ERR timed out forming the sentinel group")?;
     enter(node, own_group, SentinelGroup::of_cluster(group, &voters)?).await
 }
 
-/// Joins the group of another node, and brings a sentinel of its own if all do.
+/// Joins another node's group, and starts an embedded sentinel if the group uses them.
 async fn join(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
@@ -327,7 +326,7 @@ async fn join(
     Ok(())
 }
 
-/// Starts the sentinel of a node that has belonged to a group since an earlier run.
+/// Restarts the embedded sentinel of a node that already belongs to a group.
 pub(super) fn resume(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     if settings.cluster_enabled && sentinel_group.lives_in_nodes() {
@@ -358,7 +357,7 @@ fn start_sentinel(
     if running.is_some() {
         return Ok(());
     }
-    let start = node.hosting.host.as_ref().context("none is built in")?;
+    let start = node.hosting.host.as_ref().context("this build has no embedded sentinel")?;
     let port = settings.own_port();
     let voters = node.hosting.voters.clone();
     let seat = SentinelSeat {
@@ -381,29 +380,29 @@ fn start_sentinel(
     Ok(())
 }
 
-/// Keeps the node connected to those who vote, for as long as it runs.
+/// Keeps the node connected to the current voters.
 async fn follow_voters(node: Arc<Node>) {
     let mut voters = node.hosting.voters.subscribe();
     voters.mark_changed();
     while voters.changed().await.is_ok() {
         let Some((group, members)) = voters.borrow_and_update().clone() else { continue };
         let mut own_group = node.sentinel_group.lock().await;
-        // Not while the group is being founded: whoever does that knows who they are.
+        // Skip during bootstrap, which records the voters itself.
         let Some(known) = own_group.as_ref().filter(|known| known.group == group) else { continue };
         let Ok(next) = SentinelGroup::of_cluster(group, &members) else { continue };
         if next == *known {
             continue;
         }
         if let Err(error) = next.keep(&node).await {
-            tracing::error!("cannot write down who the sentinels are: {error}");
+            tracing::error!("cannot save the sentinel list: {error}");
         }
         super::say(&node, Input::Sentinels(next.sentinels.clone()));
         *own_group = Some(next);
     }
 }
 
-/// The node gives up deciding for itself: what it owns goes into the log of this group, which decides
-/// from now on.
+/// Transfers authority from the node to this group, after writing its local state to the group's
+/// log.
 async fn enter(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
@@ -412,13 +411,13 @@ async fn enter(
     let control = node.control.get().ok_or(GONE)?;
     let authority = control.authority.load_full();
     let Authority::Local(local) = &*authority else {
-        return Err("ERR this node attends to sentinels already".to_owned());
+        return Err("ERR this node is already managed by sentinels".to_owned());
     };
     local.stand_still(true);
     let entered = carry_over(node, control, local, &circle).await;
     local.stand_still(entered.is_ok());
     entered?;
-    tracing::info!(group = %circle.group, "belongs to a cluster with sentinels from now on");
+    tracing::info!(group = %circle.group, "joined a cluster with sentinels");
     *own_group = Some(circle);
     Ok(())
 }
@@ -440,27 +439,27 @@ async fn carry_over(
     ask(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
     let (epoch, slots) = local.owned();
     if epoch > Epoch(0) {
-        // Another node may have that epoch: then the group chooses one.
+        // If the epoch is already in use, the group assigns another.
         let _epoch = ask(Entry::SetConfigEpoch { node: me, epoch }).await;
     }
     if !slots.is_empty() {
         ask(Entry::AddSlots { node: me, slots }).await.map_err(|refusal| refusal.text)?;
     }
     if let Some(payload) = script::stored_functions(node) {
-        // The cluster may have functions already: those count.
+        // If the cluster already has functions, they take precedence.
         let kind = CommonKind::Functions;
         let _theirs = ask(Entry::SetCommon { kind, version: 0, payload }).await;
     }
     let kept = circle.keep(node).await;
-    kept.map_err(|error| format!("ERR cannot write down who the sentinels are: {error}"))?;
-    // Clients notice a pause and no refusal.
+    kept.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
+    // Pause clients instead of returning errors.
     let until = clock::boot_now() + HOLD;
     node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
     node.replication.manage(node).await;
     let file = local.leave().ok_or(GONE)?;
     let health = control.health.clone();
     let inbox = super::connect(node, &circle.sentinels, file, registration, health);
-    let inbox = inbox.map_err(|error| format!("ERR cannot attend to the sentinels: {error:#}"))?;
+    let inbox = inbox.map_err(|error| format!("ERR cannot connect to the sentinels: {error:#}"))?;
     control.authority.store(Arc::new(Authority::Sentinels(inbox)));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A cluster of one: a node of a cluster without sentinels is its own authority. The same entries,
-//! applied here; no lease, since nobody else may serve.
+//! A single-node cluster: without sentinels, the node is its own authority and applies the same
+//! entries locally. It needs no lease, since no other node can serve.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use crate::cluster::open_slots;
 use crate::execution;
 use crate::node::Node;
 
-/// What decides in a cluster of one.
+/// The topology authority of a single-node cluster.
 #[derive(Debug)]
 pub(super) struct LocalAuthority {
     me: Member,
     topology: Mutex<Topology>,
     path: PathBuf,
-    /// Held for its lock, until others decide.
+    /// Held for its file lock until sentinels take over.
     file: Mutex<Option<StateFile>>,
-    /// Whether nothing may change, since others are about to decide.
+    /// Whether changes are refused because sentinels are about to take over.
     still: AtomicBool,
 }
 
 impl LocalAuthority {
-    /// Reads what was decided before, and goes on with this run of the node.
+    /// Loads the saved topology and registers this incarnation.
     pub(super) fn start(
         node: &Node,
         file: StateFile,
@@ -54,12 +54,12 @@ impl LocalAuthority {
             still: AtomicBool::new(false),
         };
         authority.decide(node, &Entry::Register(registration)).context("cannot register")?;
-        authority.resume(node).context("cannot go on after the restart")?;
+        authority.resume(node).context("cannot resume after the restart")?;
         authority.publish(node);
         Ok(authority)
     }
 
-    /// After a restart the only member of the shard goes on, in a new epoch.
+    /// After a restart, promotes the shard's only member in a new epoch.
     fn resume(&self, node: &Node) -> Result<(), Refused> {
         let mut entries = Vec::new();
         if let Some(shard) = self.topology.lock().shard_of(self.me.node)
@@ -102,12 +102,13 @@ impl LocalAuthority {
         execution::on_slots(node);
     }
 
-    /// This run of this node.
+    /// This node's id and incarnation.
     pub(super) fn member(&self) -> Member {
         self.me
     }
 
-    /// The epoch that it was given or its shard has, zero if neither, and its slots.
+    /// Returns the shard's epoch and slots. Without a shard, the epoch is the configured one, or
+    /// zero.
     pub(super) fn owned(&self) -> (Epoch, SlotRanges) {
         let (topology, me) = (self.topology.lock(), self.me.node);
         match topology.shard_of(me) {
@@ -119,22 +120,22 @@ impl LocalAuthority {
         }
     }
 
-    /// The node is to be known like this from now on.
+    /// Updates the node's registration.
     pub(super) fn announce(&self, node: &Node, registration: Registration) {
         if let Err(error) = self.decide(node, &Entry::Register(registration)) {
-            tracing::warn!("cannot announce this node anew: {error}");
+            tracing::warn!("cannot update this node's registration: {error}");
         }
     }
 
-    /// Whether changes are refused from now on.
+    /// Sets whether changes are refused.
     pub(super) fn stand_still(&self, still: bool) {
         self.still.store(still, Ordering::SeqCst);
     }
 
-    /// Others decide from now on: gives them the node's memory of itself, once.
+    /// Gives up local authority. The first call returns the node's state file.
     pub(super) fn leave(&self) -> Option<StateFile> {
         let file = self.file.lock().take()?;
-        // What it says is in their log.
+        // The file's contents are now in the sentinels' log.
         if let Err(error) = std::fs::remove_file(&self.path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
@@ -143,7 +144,7 @@ impl LocalAuthority {
         Some(file)
     }
 
-    /// A client asks for a change.
+    /// Handles a client's change request.
     pub(super) async fn change(
         &self,
         node: &Node,
@@ -165,7 +166,7 @@ impl LocalAuthority {
         };
         match changes::plan(&view, change)? {
             changes::Plan::Done(answer) => Ok(answer),
-            changes::Plan::Failover(_) => Err("ERR there is nobody to fail over to".into()),
+            changes::Plan::Failover(_) => Err("ERR there is no node to fail over to".into()),
             changes::Plan::Propose { entry, answer, then_empty } => {
                 self.decide(node, &entry)?;
                 if then_empty {
@@ -177,7 +178,7 @@ impl LocalAuthority {
     }
 }
 
-/// Why nothing was decided.
+/// A failure to apply an entry.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(transparent)]

@@ -1,8 +1,8 @@
 //! The node's side of the control plane: heartbeats, leases, the topology, proposals.
 //!
-//! A thin shell around `slotward_failover::NodeMachine`, on a thread of its own: `agent` owns the
-//! machine, `streams` are the connections to the sentinels, `orders` carries out what takes time,
-//! `state_file` is the disk. A node of a cluster without sentinels decides for itself (`local`).
+//! A thin I/O layer around `slotward_failover::NodeMachine`, on a dedicated thread: `agent` owns
+//! the state machine, `streams` connects to the sentinels, `orders` runs slow operations, and
+//! `state_file` persists state. A cluster node without sentinels is its own authority (`local`).
 //!
 //! **Invariant:** workers learn role, epoch and lease only from here, and the lease last.
 
@@ -58,15 +58,15 @@ use state_file::StateFile;
 use streams::Sentinel;
 pub(crate) use versions::HasVersion;
 
-/// A replica that lacks more than this is not proposed as a possible successor.
+/// Maximum lag at which a replica is proposed for the in-sync set.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// How long a graceful stop waits for a successor.
+/// Maximum time that a graceful shutdown waits for a successor.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// What asks for changes of the cluster.
+/// A handle for requesting cluster changes.
 #[derive(Debug)]
 pub(crate) struct ControlHandle {
-    /// Changes when the node joins others, or leaves its sentinels.
+    /// Replaced when the node joins a group or leaves its sentinels.
     authority: ArcSwap<Authority>,
     health: Arc<ArcSwap<Health>>,
     node: Weak<Node>,
@@ -81,7 +81,7 @@ enum Authority {
 }
 
 const GONE: &str = "ERR the node is stopping";
-/// How long commands on data wait at most until the sentinels have told a node that starts what it is.
+/// Maximum time that data commands are paused at startup, until the sentinels assign a role.
 const FIRST_WORD: Millis = Millis(1000);
 
 impl ControlHandle {
@@ -89,20 +89,20 @@ impl ControlHandle {
         matches!(**self.authority.load(), Authority::Local(_))
     }
 
-    /// Tells the agent, if there is one.
+    /// Sends to the agent, if there is one.
     fn say(&self, input: Input) {
         if let Authority::Sentinels(inbox) = &**self.authority.load() {
-            // An error says that the agent has ended.
+            // An error means that the agent has exited.
             drop(inbox.send(input));
         }
     }
 
-    /// Asks for a change. Gives the reply's simple string.
+    /// Requests a change. Returns the simple string reply.
     pub(crate) async fn change(&self, change: ClusterChange) -> Result<String, NotChanged> {
         self.change_by(String::new(), change).await
     }
 
-    /// The same for a client, whom the cluster's history names.
+    /// Like `change`, but records the client in the cluster history.
     pub(crate) async fn change_for(
         &self,
         client: &Client,
@@ -137,12 +137,12 @@ impl ControlHandle {
     }
 }
 
-/// Puts an entry before the sentinels; what becomes of it shows in the topology.
+/// Proposes an entry to the sentinels. The outcome shows in the topology.
 pub(crate) fn propose(node: &Node, entry: Entry) {
     say(node, Input::Propose(entry));
 }
 
-/// Looks anew which slots are served here.
+/// Recomputes the slots served by this node.
 pub(crate) fn publish_again(node: &Node) {
     say(node, Input::PublishAgain);
 }
@@ -153,23 +153,23 @@ fn say(node: &Node, input: Input) {
     }
 }
 
-/// Whether the functions of the node are those of its cluster: kept by the sentinels, the same everywhere.
-/// Elsewhere they are part of the data.
+/// Whether functions are cluster-wide state kept by the sentinels. Otherwise they are part of the
+/// data.
 pub(crate) fn shares_functions(node: &Node) -> bool {
     node.is_cluster() && has_sentinels(node)
 }
 
-/// Whether sentinels decide about the node. Then they also keep the users, the same on all nodes.
+/// Whether sentinels manage the node. If so, they also keep the cluster-wide users.
 pub(crate) fn has_sentinels(node: &Node) -> bool {
     let decide =
         |control: &ControlHandle| matches!(**control.authority.load(), Authority::Sentinels(_));
     node.control.get().is_some_and(decide)
 }
 
-/// What the node's sentinels know of all nodes, as a JSON document for operators.
+/// Returns the sentinels' view of all nodes, as JSON.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn status(node: &Node) -> Result<String, String> {
     let (to, answer) = oneshot::channel();
     if !has_sentinels(node) {
@@ -180,10 +180,10 @@ pub(crate) async fn status(node: &Node) -> Result<String, String> {
     told.ok_or_else(|| "NOQUORUM none of this node's sentinels answers".to_owned())
 }
 
-/// What happened to the cluster since a moment, the last `count` events, as a JSON array.
+/// Returns the last `count` cluster events since `since_ms`, as a JSON array.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn history(node: &Node, since_ms: u64, count: u64) -> Result<String, String> {
     let (to, answer) = oneshot::channel();
     if !has_sentinels(node) {
@@ -191,7 +191,7 @@ pub(crate) async fn history(node: &Node, since_ms: u64, count: u64) -> Result<St
     }
     say(node, Input::History { since_ms, count, to });
     let told = answer.await.map_err(|_| GONE)?;
-    told.ok_or_else(|| "NOQUORUM none of this node's sentinels tells the history".to_owned())
+    told.ok_or_else(|| "NOQUORUM none of this node's sentinels returned the history".to_owned())
 }
 
 /// The last topology that the node accepted, as a JSON document for `slotward cluster recover`.
@@ -201,17 +201,17 @@ pub(crate) async fn last_topology(node: &Node) -> Option<String> {
     answer.await.ok().flatten()
 }
 
-/// Has the node's sentinels rebuild their group from that topology.
+/// Requests that the sentinels rebuild their group from the node's last topology.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
     let (to, answer) = oneshot::channel();
     say(node, Input::Rebuild(to));
     answer.await.map_err(|_| "ERR this node has no sentinels")?
 }
 
-/// What is seen of the nodes. Whether this one serves as a master is known best here.
+/// Returns the health of all nodes, using local state for whether this master is serving.
 pub(crate) fn health(node: &Node) -> Health {
     let mut health =
         node.control.get().map(|control| Health::clone(&control.health.load())).unwrap_or_default();
@@ -226,20 +226,20 @@ pub(crate) fn health(node: &Node) -> Health {
     health
 }
 
-/// The folder of the node's files: the process has changed into it.
+/// The data directory, which is the process's working directory.
 const DIR: &str = ".";
 
-/// Which sentinels a node with these settings has from its start: those that they name, or
-/// those that it was told of in an earlier run.
+/// Returns the node's sentinel group at startup: the configured one, or the one saved by an earlier
+/// incarnation.
 pub(crate) fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<SentinelGroup>> {
-    folder::follow_port(Path::new(DIR), settings).context("cannot look for this node's files")?;
+    folder::follow_port(Path::new(DIR), settings).context("cannot scan the data directory")?;
     match SentinelGroup::by_settings(settings) {
         None => SentinelGroup::read(Path::new(DIR), settings.own_port()),
         named => Ok(named.filter(|_| !is_released(settings))),
     }
 }
 
-/// Starts the control plane of a node of a cluster, or with sentinels.
+/// Starts the control plane if the node is in cluster mode or has sentinels.
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     let sentinel_group = node.sentinel_group.blocking_lock().clone();
@@ -257,7 +257,7 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
     let (dir, port) = (Path::new(DIR), settings.own_port());
     let file = StateFile::open(dir, port, random_node_id()?)?;
     let registration = registration(&settings, file.member(), sentinel_group);
-    // One that was released and is taken over again has a handle.
+    // A released node that is taken over again already has a handle.
     let before = node.control.get();
     let health = before.map_or_else(Arc::default, |control| control.health.clone());
     let authority = match sentinel_group {
@@ -285,12 +285,12 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
     Ok(())
 }
 
-/// Sentinels that watch this node say that they are a group, and who belongs to it. A node whose
-/// settings name its sentinels keeps to those; any other belongs to one group for good. One that is
-/// to rejoin a shard, and so to take over its data, refuses if it is master of data of its own.
+/// Handles a group announcement from sentinels that monitor this node. A node with configured
+/// sentinels ignores it; any other joins one group permanently. A master with its own data refuses
+/// to rejoin a shard, which would overwrite that data.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn join_sentinels(
     node: &Arc<Node>,
     sentinel_group: SentinelGroup,
@@ -302,7 +302,7 @@ pub(crate) async fn join_sentinels(
         return Ok(());
     }
     if settings.cluster_enabled {
-        return Err("ERR a node of a cluster is told of others with CLUSTER MEET".to_owned());
+        return Err("ERR a cluster node joins others with CLUSTER MEET".to_owned());
     }
     let mut own_group = node.sentinel_group.lock().await;
     if let Some(known) = &*own_group {
@@ -316,11 +316,11 @@ pub(crate) async fn join_sentinels(
             return Ok(());
         }
     } else if rejoins && node.role.load().is_master() && changes::has_keys(node) {
-        return Err("ERR this node is master of data of its own".to_owned());
+        return Err("ERR this node is a master with its own data".to_owned());
     } else {
         let is_new = consent::to_join(node, &sentinel_group).await?;
         if was_released || is_new {
-            // What it promised was promised in a shard that is gone.
+            // Its promises belong to a shard that no longer exists.
             let file = random_node_id()
                 .and_then(|id| StateFile::open(Path::new(DIR), settings.own_port(), id));
             let forgotten = file.and_then(|file| Ok(file.write(NodeState::default())?));
@@ -328,29 +328,29 @@ pub(crate) async fn join_sentinels(
         }
     }
     let kept = sentinel_group.keep(node).await;
-    kept.map_err(|error| format!("ERR cannot write down who the sentinels are: {error}"))?;
+    kept.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
     if has_sentinels(node) {
         say(node, Input::Sentinels(sentinel_group.sentinels.clone()));
     } else {
-        tracing::info!(group = %sentinel_group.group, "attends to the sentinels' group from now on");
+        tracing::info!(group = %sentinel_group.group, "now managed by the sentinel group");
         node.replication.manage(node).await;
-        // What it has from its master stays as it is until it is told whom to follow.
+        // Keep the replicated data unchanged until a master is assigned.
         node.replication.halt(node).await;
         let (starting, with) = (Arc::clone(node), sentinel_group.clone());
         let begun = tokio::task::spawn_blocking(move || begin(&starting, Some(&with))).await;
         begun
             .map_err(anyhow::Error::from)
             .flatten()
-            .map_err(|error| format!("ERR cannot attend to the sentinels: {error:#}"))?;
+            .map_err(|error| format!("ERR cannot connect to the sentinels: {error:#}"))?;
     }
     *own_group = Some(sentinel_group);
     Ok(())
 }
 
-/// The node is to be known by its settings as they are now. If that changes it, returns when it shows here:
-/// whoever made the change may look.
+/// Updates the node's registration from its settings. If it changes, waits until the change is
+/// visible locally, so that the client can read it back.
 pub(crate) fn on_settings(node: &Arc<Node>, changes_it: bool) {
-    /// More than the agent takes when it is busy.
+    /// Longer than a busy agent needs.
     const PATIENCE: Duration = Duration::from_millis(50);
     if node.control.get().is_none() {
         return;
@@ -385,16 +385,16 @@ fn announce(
     }
 }
 
-/// Has this node leave its shard in order: a master that somebody can succeed hands over, a replica
-/// steps back. Returns when the process may end: nothing is executed any more.
+/// Leaves the shard gracefully: a master with a successor hands over, and a replica leaves the
+/// in-sync set. Returns once execution has stopped and the process may exit.
 pub(crate) async fn stop(node: &Node) {
     let (done, stopped) = oneshot::channel();
     say(node, Input::Stop(done));
-    // An error says that there is no agent, or that it has ended, which is as good.
+    // An error means that no agent is running, so there is nothing to wait for.
     let _ended = stopped.await;
 }
 
-/// Takes [`stop`] back. What has been handed over stays so.
+/// Cancels [`stop`]. A completed handover is not reverted.
 pub(crate) fn cancel_stop(node: &Node) {
     say(node, Input::StopCancelled);
 }
@@ -418,17 +418,17 @@ fn connect(
     if node.is_cluster() {
         node.moves.start(node, file.member());
     }
-    // A master without a lease serves nothing, which is right until the sentinels give it a role.
+    // A master without a lease serves nothing, as required until the sentinels assign a role.
     node.role.set_role(true, Epoch(0));
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&alone);
-    // What another shard's epochs were says nothing in this one.
+    // Epochs of another shard are meaningless in this one.
     let kept = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
     let topology_path = topology_file::path(node.live.load().settings.own_port());
     let is_own = |topology: &Topology| {
         topology.shard_of(file.member().node).map(|shard| shard.id) == file.state().shard
     };
     if let Err(error) = node.rollbacks.prune(&node.live.load().settings, clock::unix_now()) {
-        tracing::warn!("cannot read the folder of rollback files: {error}");
+        tracing::warn!("cannot read the rollback directory: {error}");
     }
     let config = NodeConfig {
         last_topology: topology_file::read(&topology_path).filter(is_own).map(Arc::new),
@@ -462,7 +462,7 @@ fn connect(
     Ok(to_agent)
 }
 
-/// How this node registers.
+/// Builds this node's registration.
 fn registration(
     settings: &Settings,
     member: Member,
@@ -512,8 +512,8 @@ fn registration(
     }
 }
 
-/// Where others reach this node: what the settings say, else how the sentinels know it, else the
-/// address it listens on, else the one from which it reaches a sentinel.
+/// The host to announce. In order of preference: the configured one, the one known to the
+/// sentinels, the bind address, or the local address used to reach a sentinel.
 fn announced_host(settings: &Settings, announced: &str, ways: &[SentinelAddress]) -> String {
     let said =
         [&settings.cluster_announce_ip, &settings.replica_announce_ip, &settings.announce_ip];
@@ -530,7 +530,7 @@ fn announced_host(settings: &Settings, announced: &str, ways: &[SentinelAddress]
     }
     let way_to = |address: &SentinelAddress| {
         let any = if address.host.contains(':') { "[::]:0" } else { "0.0.0.0:0" };
-        // Nothing is sent: the kernel only chooses the source.
+        // No packet is sent: the kernel only selects the source address.
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect((address.host.as_str(), address.grpc_port)).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())

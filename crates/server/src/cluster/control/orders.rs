@@ -1,4 +1,4 @@
-//! What the machine orders of the data plane, carried out one after the other beside the heartbeats.
+//! Executes the state machine's orders to the data plane sequentially, without blocking heartbeats.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -23,12 +23,12 @@ use crate::services::acl;
 use crate::services::pause::Paused;
 use crate::{commands::settings, execution::script};
 
-/// How long commands are held at most while the shard changes its master.
+/// Maximum time that commands are paused during a master change.
 const HOLD: Millis = Millis(1000);
-/// For how long a node that has handed over goes on telling clients where to go.
+/// The time that a node keeps redirecting clients after a handover.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// An order that takes time.
+/// A potentially slow data plane operation.
 #[derive(Debug)]
 pub(super) enum Order {
     Follow {
@@ -44,27 +44,27 @@ pub(super) enum Order {
     Halt(HaltId),
     /// The group was released: the last order.
     Release(Released),
-    /// The process is about to end: tells so when nothing more is executed and everything executed
-    /// has been answered.
+    /// Prepares to exit. Notifies the senders once execution has stopped and all replies are
+    /// written.
     Stop(Vec<oneshot::Sender<()>>),
-    /// This is what all nodes have alike now.
+    /// Applies new cluster-wide state.
     TakeCommon(CommonKind, Common),
-    /// The node has left its shard: lets go of the data, then answers who asked for that.
+    /// Flushes the data after the node has left its shard, then replies to the client.
     Empty {
         answer: Result<String, NotChanged>,
         to: oneshot::Sender<Result<String, NotChanged>>,
     },
 }
 
-/// What the data plane has been told: shared by the agent and the orders, on one thread.
+/// Data plane control state, shared by the agent and the order task on one thread.
 pub(super) struct DataPlaneControl {
     node: Arc<Node>,
     me: Member,
     /// The lease that the machine holds now.
     lease: Cell<Option<(Epoch, Millis)>>,
-    /// Whether the data are those of a master, and so not a copy.
+    /// Whether the data belongs to a master rather than being a replica's copy.
     was_master: Cell<bool>,
-    /// The versions of what all nodes have alike that were last ordered, by kind.
+    /// The last ordered version of each kind of cluster-wide state.
     common: [Cell<u64>; CommonKind::ALL.len()],
 }
 
@@ -79,8 +79,8 @@ impl DataPlaneControl {
         })
     }
 
-    /// The machine holds this lease, or none. It reaches the workers only while the node has the
-    /// role of that epoch: an order to become master may still be under way.
+    /// Sets or clears the lease. Workers see it only while the node is master in that epoch, since
+    /// the promotion may still be in progress.
     pub(super) fn set_lease(&self, lease: Option<(Epoch, Millis)>) {
         self.lease.set(lease);
         let role = &self.node.role;
@@ -96,21 +96,22 @@ impl DataPlaneControl {
         }
     }
 
-    /// Whether the topology has another version than was last ordered; it is to be, then.
+    /// Records the topology's version of `kind`, and returns whether it changed. If so, the caller
+    /// must order it applied.
     pub(super) fn lacks(&self, kind: CommonKind, topology: &Topology) -> bool {
         let version = topology.common(kind).version;
         self.common[kind as usize].replace(version) != version
     }
 
-    /// Whether what was ordered is in force.
+    /// Whether all ordered cluster-wide state is in effect.
     pub(super) fn is_complete(&self) -> bool {
         let is_in_force =
             |kind| super::versions::in_force(&self.node, kind) == self.common[kind as usize].get();
         CommonKind::ALL.into_iter().all(is_in_force)
     }
 
-    /// Publishes who owns what; slots are served only by a node that has become their master, in
-    /// this very epoch.
+    /// Publishes the slot map. The node serves its slots only once it has become master in the
+    /// shard's current epoch.
     pub(super) fn publish(&self, topology: &Arc<Topology>) {
         let map = SlotMap::new(Arc::clone(topology), Some(self.me.node));
         let word = self.node.role.load();
@@ -158,7 +159,7 @@ impl DataPlaneControl {
             }
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
-                // Its lease comes with the next answers of the sentinels; then this lets go.
+                // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + HOLD);
                 self.set_role(true, epoch);
                 node.moves.tell(MoveEvent::BecameMaster(epoch));
@@ -168,7 +169,7 @@ impl DataPlaneControl {
                 replication.detach(node).await;
                 self.set_role(true, Epoch(0));
                 if node.is_cluster() {
-                    // It serves no slot; there is nothing that two could do at once.
+                    // The node serves no slots, so split brain is impossible.
                     node.role.set_lease(Millis(u64::MAX));
                 }
                 node.pause.let_go();
@@ -186,7 +187,7 @@ impl DataPlaneControl {
             Order::TakeCommon(CommonKind::AuthKeys, common) => node.adopt_keys(&common),
             Order::Empty { answer, to } => {
                 let answer = self.empty().await.and(answer);
-                // The client may have gone.
+                // The client may have disconnected.
                 drop(to.send(answer));
             }
             Order::Halt(id) => {
@@ -199,11 +200,11 @@ impl DataPlaneControl {
                 if node.role.load().is_master() {
                     self.hand_in().await;
                 } else {
-                    // Clients that were held, or that come a moment too late, learn where to go.
+                    // Allow time to redirect paused and late clients.
                     tokio::time::sleep(LINGER).await;
                     node.workers_caught_up().await;
                 }
-                // Who asked may have gone.
+                // The receiver may have been dropped.
                 for done in done {
                     let _gone = done.send(());
                 }
@@ -212,7 +213,8 @@ impl DataPlaneControl {
         None
     }
 
-    /// Removes the data of a node that has left its shard. Keys that a master still holds then are nowhere else.
+    /// Flushes the data of a node that has left its shard. A master's keys have no other copy, so
+    /// they go to a rollback file first.
     async fn empty(&self) -> Result<(), NotChanged> {
         let node = &self.node;
         if self.was_master.get() && changes::has_keys(node) {
@@ -230,22 +232,21 @@ impl DataPlaneControl {
         release::go_on_alone(&self.node, self.me.node, released).await;
     }
 
-    /// Executes no more commands on data, answers those that were executed, gives up the lease.
-    /// Clients are held for a while instead of being refused: most changes of a master take a
-    /// fraction of that.
+    /// Stops executing data commands, sends pending replies and gives up the lease. Clients are
+    /// paused rather than refused: most master changes take a fraction of the maximum pause.
     async fn hand_in(&self) {
         let node = &self.node;
         let until = clock::boot_now() + HOLD;
-        // Who waits for a slot that was to move must not execute when that is given up.
+        // Commands waiting on a paused slot must not execute when its move is abandoned.
         node.pause.hold(Paused::Everything, until);
         node.moves.step_down().await;
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
-        // Those that are left are dropped with the lease.
+        // Replies still pending after this are dropped with the lease.
         node.replies_written().await;
         let word = node.role.load();
         if word.is_master() {
             node.role.end_lease();
-            // A lease of a later epoch may have come meanwhile; it is for an order that follows.
+            // Keep a lease of a later epoch: it belongs to a subsequent order.
             if self.lease.get().is_some_and(|(epoch, _)| epoch == word.epoch()) {
                 self.lease.set(None);
             }
@@ -253,14 +254,14 @@ impl DataPlaneControl {
     }
 }
 
-/// Carries out orders in the order in which they are given.
+/// Executes orders in FIFO order.
 pub(super) async fn run(
     data_plane: Rc<DataPlaneControl>,
     mut orders: mpsc::UnboundedReceiver<Order>,
     inbox: mpsc::UnboundedSender<Input>,
 ) {
     while let Some(order) = orders.recv().await {
-        tracing::debug!(?order, "ordered");
+        tracing::debug!(?order, "executing order");
         let is_last = matches!(order, Order::Release(_));
         let event = data_plane.carry_out(order).await.map(Input::Event);
         let input = if is_last { Some(Input::Released) } else { event };
@@ -270,8 +271,7 @@ pub(super) async fn run(
     }
 }
 
-/// The topology as this node shows it: with itself in it as it wants to be known, even before others
-/// have heard of that.
+/// Returns the topology with this node's desired registration, even if that is not committed yet.
 pub(super) fn with_myself(topology: Arc<Topology>, myself: &Registration) -> Arc<Topology> {
     let me = myself.member;
     let known = topology.nodes.get(&me.node);

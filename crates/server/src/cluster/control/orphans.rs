@@ -1,14 +1,14 @@
-//! Replicas that move to masters who have lost all of theirs (`cluster-migration-barrier`).
+//! Replica migration to orphaned masters (`cluster-migration-barrier`).
 //!
-//! Every node comes to the same answer by itself, from what the sentinels tell all: there is no need to
-//! agree on who goes.
+//! Every node computes the same result from the sentinels' broadcasts, so no coordination is
+//! needed.
 
 use std::collections::BTreeMap;
 
 use slotward_topology::{Health, Liveness, Shard, ShardId, Topology};
 use slotward_types::{Millis, NodeId};
 
-/// For how long a master has to be without replicas: they may only be starting again.
+/// Minimum time without replicas before a migration: they may only be restarting.
 const ORPHANED_FOR: Millis = Millis(5000);
 
 /// Masters without replicas.
@@ -18,8 +18,9 @@ pub(super) struct Orphans {
 }
 
 impl Orphans {
-    /// The master that node `me` is to follow from now on, if it is its turn: of the masters with the most
-    /// replicas, who keep at least `barrier`, a replica in another zone goes, the one with the lowest id.
+    /// Returns the orphaned master that `me` should replicate, if `me` is selected. Candidates come
+    /// from the masters with the most replicas, which keep at least `barrier`. A different zone
+    /// from the orphan's is preferred, then the lowest id.
     pub(super) fn whom_to_follow(
         &mut self,
         now: Millis,
@@ -30,7 +31,7 @@ impl Orphans {
         let answers = |node: &NodeId| health.of(*node).liveness == Liveness::Online;
         let replicas = |shard: &Shard| shard.replicas().filter(answers).count();
         let is_orphan = |shard: &&Shard| {
-            // Whoever never had one is alone on purpose.
+            // A master that never had replicas is not orphaned.
             !shard.slots.is_empty()
                 && shard.members.len() > 1
                 && answers(&shard.master.node)
@@ -91,7 +92,7 @@ pub(super) mod tests {
         moves_among(BTreeMap::new(), shards, failed, barrier)
     }
 
-    /// Who goes where, five seconds after the nodes of `failed` were lost.
+    /// The migrations five seconds after the nodes in `failed` went down.
     fn moves_among(
         nodes: BTreeMap<NodeId, Node>,
         shards: &[&[u8]],
@@ -118,8 +119,8 @@ pub(super) mod tests {
         let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5], &[6, 7, 8]];
         for (why, failed, barrier, want) in [
             ("all have one", &[][..], 1, vec![]),
-            ("the lowest id of the richest", &[2], 1, vec![(4, 1)]),
-            ("who failed does not go", &[2, 4], 1, vec![(7, 1)]),
+            ("the lowest id in the largest shards", &[2], 1, vec![(4, 1)]),
+            ("a failed replica does not migrate", &[2, 4], 1, vec![(7, 1)]),
             ("all would have one only", &[2, 4, 7], 1, vec![]),
             ("each keeps two", &[2], 2, vec![]),
             ("one that keeps none still needs a second", &[2, 4, 7], 0, vec![]),

@@ -1,15 +1,15 @@
-//! A node that has lost its folder is a new one to its cluster. It takes the place of the one that it was: that of the
-//! failed node at its own address.
+//! A node that lost its directory has a new identity. It automatically replaces the failed node
+//! registered at the same address.
 
 use slotward_topology::{Health, Liveness, Node, Topology};
 use slotward_types::NodeId;
 
 use super::ClusterChange;
 
-/// What the node `me` is to ask for next, if there is such a place. Each step shows in the topology before the next, so
-/// that a node which is stopped between two of them goes on from there.
+/// Returns the next change that `me` should request, if there is a node to replace. Each step is
+/// committed before the next, so the process resumes after a restart.
 ///
-/// A master whose slots nobody else has keeps its place: only the folder that is lost had their keys.
+/// A failed master is not replaced: the lost directory may have held the only copy of its keys.
 pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Option<ClusterChange> {
     let myself = topology.nodes.get(&me).filter(|node| node.is_cluster())?;
     let was_me = |node: &&Node| {
@@ -22,7 +22,7 @@ pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Opt
         return Some(ClusterChange::Forget(before.id));
     };
     let master = topology.nodes.get(&shard.master.node)?;
-    // Nobody can follow it. A failover may be under way.
+    // A failed master cannot be replicated. A failover may be in progress.
     if health.of(master.id).liveness == Liveness::Failed {
         return None;
     }

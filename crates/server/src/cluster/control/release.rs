@@ -1,14 +1,14 @@
-//! How a node leaves its sentinels and goes on as a plain server: because they have released its group, or because an
-//! operator says so on the node itself (`SLOTWARD RELEASE`) when they are gone for good.
+//! Turns a managed node into a plain server, when the sentinels release its group or, if they are
+//! permanently lost, on `SLOTWARD RELEASE`.
 //!
-//! What it is then outlasts a restart, whatever its settings say:
+//! The release is persisted, and overrides the settings after a restart:
 //!
 //! ```text
 //! slotward-sentinels-PORT   released / replicaof host port / sentinel host:port@grpcport …
 //! ```
 //!
-//! `replicaof` is there if it follows a master, the sentinels if its settings named them: they count again when the
-//! settings name others.
+//! `replicaof` is present if the node has a master. `sentinel` lines record the configured
+//! sentinels: the setting takes effect again once it differs from them.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -25,12 +25,12 @@ use crate::node::Node;
 
 const FIRST_LINE: &str = "released";
 
-/// Whether the file of a node says that it was released.
+/// Whether the sentinel file is a release marker.
 pub(super) fn is_note(text: &str) -> bool {
     text.lines().next() == Some(FIRST_LINE)
 }
 
-/// What a released node has noted.
+/// The persisted state of a released node.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Note {
     replicaof: Option<String>,
@@ -51,7 +51,7 @@ impl Note {
         let mut text = format!("{FIRST_LINE}\n");
         let replicaof = self.replicaof.iter().map(|master| ("replicaof", master));
         for (name, value) in replicaof.chain(self.sentinels.iter().map(|at| ("sentinel", at))) {
-            writeln!(text, "{name} {value}").expect("a string takes all");
+            writeln!(text, "{name} {value}").expect("writing to a String cannot fail");
         }
         slotward_system::replace(&sentinel_group::path(dir, port), text.as_bytes())
     }
@@ -61,22 +61,21 @@ fn named(settings: &Settings) -> Vec<String> {
     settings.sentinels.iter().map(ToString::to_string).collect()
 }
 
-/// Whether the node with these settings was released from the sentinels that they name, or from those that it was told
-/// of.
+/// Whether the node was released from its configured or discovered sentinels.
 pub(crate) fn is_released(settings: &Settings) -> bool {
     let note = Note::read(Path::new(DIR), settings.own_port());
     note.is_some_and(|note| note.sentinels == named(settings))
 }
 
-/// Whether a node without sentinels was released in this run or an earlier one.
+/// Whether a release marker exists, from this or an earlier incarnation.
 pub(crate) fn has_note(settings: &Settings) -> bool {
     Note::read(Path::new(DIR), settings.own_port()).is_some()
 }
 
-/// Gives a released node that is about to start the master that it followed, unless its settings name one.
+/// Restores a released node's master at startup, unless the settings specify one.
 ///
 /// # Errors
-/// When the settings do not take it.
+/// If the configuration rejects the value.
 pub(crate) fn recall(config: &mut Config) -> Result<(), String> {
     let settings = config.settings();
     let note = Note::read(Path::new(DIR), settings.own_port());
@@ -87,37 +86,38 @@ pub(crate) fn recall(config: &mut Config) -> Result<(), String> {
     resolve("sentinels", "")?;
     match master {
         Some(master) => {
-            tracing::info!("follows {master}, as when its sentinels released it");
+            tracing::info!("replicating {master}, saved after the release from its sentinels");
             resolve("replicaof", &master)
         }
         None => Ok(()),
     }
 }
 
-/// A client has the node follow another master, or none: a released one keeps that in mind.
+/// Persists a `REPLICAOF` change if the node was released.
 pub(crate) fn on_master(node: &Node, master: &str) {
     let port = node.live.load().settings.own_port();
     let Some(note) = Note::read(Path::new(DIR), port) else { return };
     let replicaof = Some(master.to_owned()).filter(|master| !master.is_empty());
     let next = Note { replicaof, ..note };
     if let Err(error) = next.write(Path::new(DIR), port) {
-        tracing::error!("cannot write down whom this node follows: {error}");
+        tracing::error!("cannot save this node's master: {error}");
     }
 }
 
-/// The master that `REPLICAOF` or the settings have a node without sentinels follow.
+/// An unmanaged node's master, from `REPLICAOF` or the settings.
 pub(super) fn followed(node: &Node) -> Option<(String, u16)> {
     let master = node.config.lock().settings().replicaof.clone();
     master.map(|master| (master.host, master.port))
 }
 
-/// The last that the control plane does: the node is a plain server when this returns. Nothing is being executed.
+/// The control plane's final action: converts the node to a plain server. No command may be
+/// executing.
 pub(super) async fn go_on_alone(node: &Arc<Node>, me: NodeId, released: Released) {
     let settings = node.live.load().settings.clone();
     let master = match released.master {
         Some(FormerMaster { member, .. }) if member.node == me => None,
         Some(master) => Some((master.host.clone(), master.port_for(settings.tls_replication))),
-        // Its group was claimed and not taken over after all: it is what it was.
+        // The group was claimed but never taken over, so the node keeps its role.
         None => followed(node),
     };
     let replicaof = master.as_ref().map(|(host, port)| format!("{host} {port}"));
@@ -126,13 +126,13 @@ pub(super) async fn go_on_alone(node: &Arc<Node>, me: NodeId, released: Released
         None => tracing::warn!("released by its sentinels: a plain master"),
     }
     let (port, note) = (settings.own_port(), Note { replicaof, sentinels: named(&settings) });
-    // On disk first: one that is started again must not be a master beside the one that it followed.
+    // Persist first: a restarted replica must not come up as a second master.
     let written = tokio::task::spawn_blocking(move || note.write(Path::new(DIR), port)).await;
     if let Err(error) = written.map_err(std::io::Error::other).flatten() {
-        tracing::error!("cannot write down that this node was released: {error}");
+        tracing::error!("cannot save the release marker: {error}");
     }
     node.config.lock().keep_shared();
-    // They do not decide whom it follows any more, and the settings would not take both.
+    // The sentinels no longer choose the master, and `sentinels` conflicts with `replicaof`.
     if let Err(error) = node.config.lock().resolve("sentinels", "") {
         tracing::warn!("the configuration still names sentinels: {error}");
     }
@@ -147,22 +147,23 @@ pub(super) async fn go_on_alone(node: &Arc<Node>, me: NodeId, released: Released
     node.pause.let_go();
 }
 
-/// Why a node does not leave sentinels that can be asked.
+/// The error for a local release while a sentinel is reachable.
 pub(super) fn ask_sentinel(name: &str) -> String {
-    format!("ERR a sentinel of this node answers ({name}): say SENTINEL REMOVE to it")
+    format!("ERR a sentinel of this node is reachable ({name}): send SENTINEL REMOVE to it")
 }
 
-/// `SLOTWARD RELEASE host port`, or `NO ONE`: the node leaves sentinels of which none answers.
+/// `SLOTWARD RELEASE host port`, or `NO ONE`: leaves the sentinels, provided that none is
+/// reachable.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(crate) async fn leave(node: &Node, master: Option<(String, u16)>) -> Result<(), String> {
     if node.is_cluster() {
-        return Err("ERR a node of a cluster belongs to its sentinels for life".to_owned());
+        return Err("ERR a cluster node cannot be released from its sentinels".to_owned());
     }
     let me = node.slot_map.load().me();
     let (Some(control), Some(me)) = (node.control.get(), me) else {
-        return Err("ERR no sentinels decide about this node".to_owned());
+        return Err("ERR this node is not managed by sentinels".to_owned());
     };
     let (host, port, whose) = match master {
         Some((host, port)) => (host, port, NodeId::from_bytes([0; 20])),

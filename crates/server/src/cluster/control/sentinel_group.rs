@@ -1,15 +1,15 @@
-//! The sentinels that a node has joined because they said so, when its settings name none; and the
-//! place where sentinels that watch this node meet before they are a group.
+//! The sentinel group that a node joined by discovery rather than configuration, and the hello
+//! exchange through which this node's sentinels find each other before forming a group.
 //!
 //! ```text
 //! slotward-sentinels-PORT   group G / name N / host H / sentinel host:port@grpcport …   (a line each)
 //! ```
 //!
-//! A released node has another text there: see `release`.
+//! A released node stores a different format in this file: see `release`.
 //!
-//! **Invariant:** a node belongs to one group for as long as this file exists; the file is on disk
-//! before the node joins, so that after a restart it waits for its sentinels and does not serve
-//! as a master of its own.
+//! **Invariant:** a node belongs to one group as long as this file exists. The file is durable
+//! before the node joins, so after a restart the node waits for its sentinels instead of serving as
+//! a standalone master.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -23,9 +23,9 @@ use super::DIR;
 use super::release;
 use crate::node::Node;
 
-/// Sentinels that a node may be told of: more than a group ever has.
+/// Maximum number of announced sentinels; more than any real group has.
 const SENTINELS_MAX: usize = 16;
-/// Hellos that are kept, and how long one of them: sentinels repeat theirs all the time.
+/// Limits on stored hellos. Dropping one is harmless, since sentinels resend them periodically.
 const HELLOS_MAX: usize = 64;
 const HELLO_BYTES_MAX: usize = 1024;
 const HELLO_AGE_MAX: Duration = Duration::from_secs(15);
@@ -35,52 +35,52 @@ const HELLO_AGE_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct SentinelGroup {
     /// The name of the sentinels' group.
     pub(crate) group: String,
-    /// The name under which they watch this node's shard.
+    /// The name under which they monitor this node's shard.
     pub(crate) name: String,
-    /// The host by which they know this node; empty leaves that to the node.
+    /// This node's host as known to the sentinels. If empty, the node chooses it.
     pub(crate) host: String,
-    /// Where they are.
+    /// The sentinels' addresses.
     pub(crate) sentinels: Vec<SentinelAddress>,
 }
 
-/// The name of a group that nodes know by their settings alone.
+/// The group name used for statically configured sentinels.
 const BY_SETTINGS: &str = "settings";
-/// The name under which a cluster's nodes are watched, which has no one shard.
+/// The monitored name used by cluster nodes, in place of a shard name.
 const CLUSTER: &str = "cluster";
 
 impl SentinelGroup {
-    /// The group whose sentinels live in the nodes of a cluster.
+    /// Creates the group of a cluster's embedded sentinels.
     ///
     /// # Errors
-    /// The reply's text: an address that is none.
+    /// Returns the error reply if an address is invalid.
     pub(super) fn of_cluster(group: String, sentinels: &[String]) -> Result<SentinelGroup, String> {
         let mut words = vec![group, CLUSTER.to_owned(), String::new()];
         words.extend_from_slice(sentinels);
         SentinelGroup::from_words(&words)
     }
 
-    /// Whether the node is one of a cluster.
+    /// Whether the group manages cluster nodes.
     pub(super) fn is_cluster(&self) -> bool {
-        // Only nodes of clusters are told of others' settings.
+        // Only cluster nodes inherit another node's configured sentinels.
         self.name == CLUSTER || self.group == BY_SETTINGS
     }
 
-    /// Whether each node of the cluster brings a sentinel.
+    /// Whether each cluster node runs an embedded sentinel.
     pub(super) fn lives_in_nodes(&self) -> bool {
         self.group != BY_SETTINGS
     }
 
-    /// What [`SentinelGroup::from_words`] reads.
+    /// The inverse of [`SentinelGroup::from_args`].
     pub(super) fn to_words(&self) -> Vec<String> {
         let mut words = vec![self.group.clone(), self.name.clone(), self.host.clone()];
         words.extend(self.sentinels.iter().map(SentinelAddress::to_string));
         words
     }
 
-    /// Checks what a client has said.
+    /// Parses and validates command arguments.
     ///
     /// # Errors
-    /// The reply's text.
+    /// Returns the error reply.
     pub(crate) fn from_words(words: &[String]) -> Result<SentinelGroup, String> {
         let [group, name, host, sentinels @ ..] = words else {
             return Err("ERR wrong number of arguments".to_owned());
@@ -90,7 +90,7 @@ impl SentinelGroup {
                 && text.bytes().all(|b| b.is_ascii_alphanumeric() || bytes.contains(&b))
         };
         if !plain(group, 1, b"") || !plain(name, 1, b"-_.") || !plain(host, 0, b"-_.:[]%") {
-            return Err("ERR not a valid name of a group, a shard or a host".to_owned());
+            return Err("ERR not a valid group, shard or host name".to_owned());
         }
         if sentinels.is_empty() || sentinels.len() > SENTINELS_MAX {
             return Err(format!("ERR a group has from 1 to {SENTINELS_MAX} sentinels"));
@@ -103,7 +103,7 @@ impl SentinelGroup {
         Ok(SentinelGroup { group, name, host, sentinels })
     }
 
-    /// Whom the settings name, if they do.
+    /// The statically configured group, if any.
     pub(super) fn by_settings(settings: &Settings) -> Option<SentinelGroup> {
         (!settings.sentinels.is_empty()).then(|| SentinelGroup {
             group: BY_SETTINGS.to_owned(),
@@ -113,10 +113,10 @@ impl SentinelGroup {
         })
     }
 
-    /// What the file of the node at `port` in `dir` says.
+    /// Loads the saved group of the node at `port` in `dir`.
     ///
     /// # Errors
-    /// When it cannot be read, or is damaged.
+    /// If the file is unreadable or corrupt.
     pub(crate) fn read(dir: &Path, port: u16) -> anyhow::Result<Option<SentinelGroup>> {
         let path = path(dir, port);
         let text = match std::fs::read_to_string(&path) {
@@ -140,7 +140,7 @@ impl SentinelGroup {
         SentinelGroup::from_words(&words).map(Some).map_err(damaged)
     }
 
-    /// Puts it on disk as the group of `node`.
+    /// Persists this as the group of `node`.
     pub(super) async fn keep(&self, node: &Node) -> std::io::Result<()> {
         let (writing, port) = (self.clone(), node.live.load().settings.own_port());
         let written = tokio::task::spawn_blocking(move || writing.write(Path::new(DIR), port));
@@ -150,7 +150,7 @@ impl SentinelGroup {
     fn write(&self, dir: &Path, port: u16) -> std::io::Result<()> {
         let mut text = format!("group {}\nname {}\nhost {}\n", self.group, self.name, self.host);
         for sentinel in &self.sentinels {
-            writeln!(text, "sentinel {sentinel}").expect("a string takes all");
+            writeln!(text, "sentinel {sentinel}").expect("writing to a String cannot fail");
         }
         slotward_system::replace(&path(dir, port), text.as_bytes())
     }
@@ -160,16 +160,16 @@ pub(super) fn path(dir: &Path, port: u16) -> PathBuf {
     dir.join(format!("slotward-sentinels-{port}"))
 }
 
-/// Where sentinels meet: what each has said last.
+/// The latest hello from each sentinel, used for peer discovery.
 #[derive(Debug, Default)]
 pub(crate) struct Meeting(Mutex<Vec<(String, Instant)>>);
 
 impl Meeting {
-    /// Keeps a hello in the place of the one before of the same sentinel; what the others have said
-    /// lately.
+    /// Stores a hello, replacing the sender's previous one, and returns the other sentinels' recent
+    /// hellos.
     ///
     /// # Errors
-    /// The reply's text.
+    /// Returns the error reply.
     pub(crate) fn hello(&self, text: &str) -> Result<Vec<String>, String> {
         let speaker = speaker(text).filter(|_| text.len() <= HELLO_BYTES_MAX);
         let Some(speaker) = speaker else { return Err("ERR not a sentinel's hello".to_owned()) };

@@ -1,7 +1,7 @@
-//! What a node keeps on its disk: who it is, which run this is, the highest epoch it has promised.
+//! A node's durable state: its id, its incarnation and its highest promised epoch.
 //!
-//! **Invariant:** a file is replaced as a whole, and what replaced it is on disk, with its folder,
-//! before anybody is told so. Only on a full disk is it overwritten in place, within one sector.
+//! **Invariant:** the file is replaced atomically, and it and its directory are fsynced before
+//! success is reported. Only on a full disk is it overwritten in place, within one sector.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -15,24 +15,26 @@ use slotward_types::{Epoch, Incarnation, NodeId};
 
 use crate::platform::clock;
 
-/// Random values that an incarnation has for each millisecond. It stays below 2^53, for readers of JSON.
+/// The number of possible incarnations per millisecond. Keeps incarnations below 2^53, for JSON
+/// parsers.
 const RUNS_PER_MS: u64 = 1024;
 
-/// A node's memory of itself.
+/// A node's identity and durable promise.
 #[derive(Debug)]
 pub(super) struct StateFile {
     path: PathBuf,
     member: Member,
     state: NodeState,
-    /// What the file was last to hold: the promise, and the incarnation that the next run has to exceed.
+    /// The last requested contents: the promise, and the incarnation that the next start must
+    /// exceed.
     written: Mutex<(NodeState, Incarnation)>,
-    /// Held for as long as the process lives: two processes must not be the same node.
+    /// Held for the life of the process, so that two processes cannot share an identity.
     _lock: File,
 }
 
 impl StateFile {
-    /// Reads the file of the node at `port` in `dir`, or makes a new node; raises the incarnation and
-    /// has it on disk before it returns. `new_id` names a node that has no file yet.
+    /// Loads the state of the node at `port` in `dir`, or creates a node with `new_id`. Raises the
+    /// incarnation and persists it before returning.
     pub(super) fn open(dir: &Path, port: u16, new_id: NodeId) -> anyhow::Result<StateFile> {
         let path = dir.join(format!("slotward-node-{port}.state"));
         let lock = lock(&path.with_extension("lock"))?;
@@ -47,7 +49,8 @@ impl StateFile {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
         };
-        // From the clock and not from the file alone: a copy of the folder must not repeat a run.
+        // Use the clock as well as the file, so that a copy of the directory does not repeat an
+        // incarnation.
         let random = u64::from_le_bytes(slotward_system::random_bytes()?) % RUNS_PER_MS;
         let next =
             (clock::unix_now().0.unsigned_abs() * RUNS_PER_MS).max(incarnation.0.saturating_add(1));
@@ -58,22 +61,22 @@ impl StateFile {
         Ok(file)
     }
 
-    /// This run of this node.
+    /// This node's id and incarnation.
     pub(super) fn member(&self) -> Member {
         self.member
     }
 
-    /// What it had promised before.
+    /// The promise loaded at startup.
     pub(super) fn state(&self) -> NodeState {
         self.state
     }
 
-    /// Puts the promise on disk.
+    /// Persists the promise.
     pub(super) fn write(&self, state: NodeState) -> std::io::Result<()> {
         self.change(|(kept, _)| *kept = state)
     }
 
-    /// Has the next run exceed this incarnation, whatever the clock says.
+    /// Ensures that the next incarnation exceeds this one, regardless of the clock.
     pub(super) fn raise_past(&self, incarnation: Incarnation) -> std::io::Result<()> {
         self.change(|(_, kept)| *kept = incarnation.max(*kept))
     }
@@ -93,7 +96,8 @@ impl StateFile {
         }
     }
 
-    /// Needs no new block, so a node with a full disk can still hand over and follow.
+    /// Overwrites in place. This allocates no block, so a node with a full disk can still hand over
+    /// and replicate.
     fn overwrite(&self, text: String) -> std::io::Result<()> {
         let file = OpenOptions::new().write(true).open(&self.path)?;
         let mut bytes = text.into_bytes();
@@ -114,7 +118,7 @@ fn lock(path: &Path) -> anyhow::Result<File> {
         .write(true)
         .open(path)
         .with_context(|| format!("cannot open {}", path.display()))?;
-    lock.try_lock().with_context(|| format!("another process runs with {}", path.display()))?;
+    lock.try_lock().with_context(|| format!("another process has locked {}", path.display()))?;
     Ok(lock)
 }
 
@@ -125,7 +129,7 @@ fn parse(text: &str) -> anyhow::Result<(NodeId, Incarnation, NodeState)> {
             .with_context(|| format!("`{name}` is missing"))
     };
     let number = |name: &str| -> anyhow::Result<u64> {
-        field(name)?.parse().with_context(|| format!("`{name}` is no number"))
+        field(name)?.parse().with_context(|| format!("`{name}` is not a number"))
     };
     let shard = match field("shard")? {
         "-" => None,
@@ -165,13 +169,13 @@ mod tests {
         let folder = Folder::new("state");
         let first = StateFile::open(&folder.0, 7000, id(1)).unwrap();
         assert_eq!(first.member().node, id(1));
-        // As if the clock had been set back since a later run.
+        // Simulate a clock that was set back after a later incarnation.
         let later = Incarnation(first.member().incarnation.0 + (1 << 40));
         first.raise_past(later).unwrap();
         let promised = NodeState { shard: Some(ShardId(3)), epoch: Epoch(9) };
         first.write(promised).unwrap();
         let twice = StateFile::open(&folder.0, 7000, id(2)).unwrap_err();
-        assert!(twice.to_string().starts_with("another process runs with"), "{twice}");
+        assert!(twice.to_string().starts_with("another process has locked"), "{twice}");
         drop(first);
         let second = StateFile::open(&folder.0, 7000, id(2)).unwrap();
         assert_eq!(second.member().node, id(1));

@@ -1,4 +1,4 @@
-//! The streams to the sentinels: one task each, which opens its stream again whenever it ends.
+//! Streams to the sentinels. Each has a task that reconnects whenever the stream closes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,30 +21,32 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::agent::Input;
 
-/// Messages that may wait for one sentinel; beyond that it does not keep up and loses some, as it
-/// would if they were late.
+/// Capacity of each sentinel's send queue. Excess messages are dropped, which is equivalent to late
+/// delivery.
 const OUTBOX: usize = 256;
-/// How long a stream may take to be opened: to the other side of the world and under TLS that is five ways there and back.
+/// Timeout for opening a stream. Allows for five intercontinental round trips, as needed with TLS.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection whose other end is silent for this long is given up.
+/// The HTTP/2 keepalive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Between two attempts: the first is within the fast path's reconnect wait.
+/// Initial and maximum reconnect backoff. The first retry falls within the fast path's reconnect
+/// wait.
 const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
-/// A sentinel that refuses this run for so long hears another process: one that has ended is silent sooner.
+/// Being refused for this long indicates a live duplicate process: one that has exited times out
+/// sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPOLOGY_BYTES_MAX: usize = 64 << 20;
-/// How long sentinels may take to decide.
+/// Default timeout for requests to a sentinel.
 pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
 
 const LARGE_BYTES: usize = 16 << 10;
-/// Bytes of a proposal that may take a second longer to arrive everywhere.
+/// A proposal's timeout grows by one second per this many bytes.
 const BYTES_PER_SECOND: usize = 64 << 10;
-/// Heartbeats whose answers are waited for, and answers that are remembered.
+/// Maximum number of unacknowledged heartbeats tracked.
 const SENT_MAX: usize = 64;
 const ANSWERS: usize = 8;
 
-const CLOSED: &str = "it closed the connection. If that lasts, check masterauth, cluster-secret, tls-cluster and \
+const CLOSED: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
                       its protected-mode; its log has the cause";
 
 /// An open stream to a sentinel.
@@ -53,7 +55,7 @@ pub(super) struct Stream {
     pub(super) address: Arc<str>,
     outbox: mpsc::Sender<NodeMessage>,
     sent: VecDeque<(u64, Instant)>,
-    /// What the last answers took. The way is what the fastest of them did; others waited somewhere.
+    /// Recent round-trip times. The minimum estimates network latency; the others include queueing.
     took: VecDeque<Duration>,
 }
 
@@ -62,7 +64,7 @@ impl Stream {
         Stream { address, outbox, sent: VecDeque::new(), took: VecDeque::new() }
     }
 
-    /// What is said to the sentinel; a stream that is full loses it.
+    /// Queues a message for the sentinel, or drops it if the queue is full.
     pub(super) fn say(&mut self, message: ToSentinel) {
         if let ToSentinel::Heartbeat(beat) = &message {
             self.sent.push_back((beat.seq, Instant::now()));
@@ -74,14 +76,14 @@ impl Stream {
         let round_trip_ms = round_trip.as_millis() as u32;
         let message = NodeMessage { round_trip_ms, ..(&FromNode::Says(message)).into() };
         if self.outbox.try_send(message).is_err() {
-            tracing::debug!("sentinel {} does not keep up", self.address);
+            tracing::debug!("send queue for sentinel {} is full", self.address);
         }
     }
 
-    /// The heartbeat of this number was answered.
+    /// Records the acknowledgement of heartbeat `seq`.
     pub(super) fn on_answer(&mut self, seq: u64) {
         let Some(index) = self.sent.iter().position(|(sent, _)| *sent == seq) else { return };
-        let (_, at) = self.sent.drain(..=index).next_back().expect("it is there");
+        let (_, at) = self.sent.drain(..=index).next_back().expect("the range is not empty");
         self.took.push_back(at.elapsed());
         if self.took.len() > ANSWERS {
             self.took.pop_front();
@@ -89,11 +91,11 @@ impl Stream {
     }
 }
 
-/// One sentinel, as this node reaches it.
+/// A client for one sentinel.
 #[derive(Debug, Clone)]
 pub(super) struct Sentinel {
     channel: Channel,
-    /// For what would hold up heartbeats. It connects when it is first used.
+    /// A separate, lazily opened connection for large requests that would delay heartbeats.
     large: Channel,
     name: Arc<str>,
     keyring: Arc<Keyring>,
@@ -125,7 +127,7 @@ impl Sentinel {
         &self.name
     }
 
-    /// Keeps a stream to the sentinel for as long as somebody listens at `inbox`.
+    /// Maintains a stream to the sentinel until `inbox` is closed.
     pub(super) async fn keep_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
         let mut pause = RETRY.0;
         let mut said = BTreeSet::new();
@@ -159,7 +161,7 @@ impl Sentinel {
         }
     }
 
-    /// One stream from its beginning to its end; an error if it never began.
+    /// Runs one stream until it closes. Returns an error if it could not be opened.
     async fn converse(
         &self,
         member: Member,
@@ -170,15 +172,15 @@ impl Sentinel {
         let mut client = ControlClient::new(self.channel.clone());
         let opening =
             client.attach(ReceiverStream::new(outgoing).map(announcing(Arc::clone(&self.keyring))));
-        let timed_out = |_| tonic::Status::deadline_exceeded("no answer");
+        let timed_out = |_| tonic::Status::deadline_exceeded("timed out");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
         let mut incoming = reply.into_inner();
         let welcome = tokio::time::timeout(OPEN_TIMEOUT, incoming.message());
         let welcome = welcome.await.map_err(timed_out)??.map(FromSentinel::try_from);
         let Some(Ok(FromSentinel::Welcome(id))) = welcome else {
-            return Err(tonic::Status::internal("it did not say which sentinel it is"));
+            return Err(tonic::Status::internal("the sentinel did not identify itself"));
         };
-        tracing::info!("sentinel {} listens", self.name);
+        tracing::info!("connected to sentinel {}", self.name);
         let mut is_heard =
             inbox.send(Input::StreamOpened(id, Arc::clone(&self.name), outbox)).is_ok();
         let mut topology = Arc::default();
@@ -186,20 +188,20 @@ impl Sentinel {
             let message = match FromSentinel::try_from(message) {
                 Ok(message) => message,
                 Err(error) => {
-                    tracing::warn!("sentinel {} says nonsense: {error}", self.name);
+                    tracing::warn!("sentinel {} sent an invalid message: {error}", self.name);
                     continue;
                 }
             };
-            // On another stream it is told whole.
+            // If a patch does not apply, reconnect to get the full topology.
             let Some(said) = message.said(&mut topology) else { break };
             is_heard = inbox.send(Input::Event(NodeEvent::FromSentinel(id, said))).is_ok();
         }
-        // Nobody listens any more only when the node ends.
+        // The inbox closes only at shutdown.
         let _closed = inbox.send(Input::StreamClosed(id));
         Ok(())
     }
 
-    /// The topology as this sentinel knows it, if it answers in time.
+    /// Fetches this sentinel's topology; `None` on error or timeout.
     pub(super) async fn topology(&self, patience: Duration) -> Option<Topology> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
@@ -208,7 +210,7 @@ impl Sentinel {
         reply.into_inner().topology?.try_into().ok()
     }
 
-    /// What this sentinel knows, for operators, if it answers in time.
+    /// Fetches this sentinel's status document; `None` on error or timeout.
     async fn status(&self, patience: Duration) -> Option<String> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
@@ -216,7 +218,7 @@ impl Sentinel {
         Some(tokio::time::timeout(patience, asked).await.ok()?.ok()?.into_inner().json)
     }
 
-    /// What this sentinel knows to have happened, if it answers in time.
+    /// Fetches this sentinel's cluster history; `None` on error or timeout.
     async fn history(&self, since_ms: u64, count: u64, patience: Duration) -> Option<String> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
@@ -224,7 +226,8 @@ impl Sentinel {
         Some(tokio::time::timeout(patience, asked).await.ok()?.ok()?.into_inner().json)
     }
 
-    /// Puts an entry before the group through this sentinel, with who asks for it. None: it has certainly no effect.
+    /// Proposes an entry through this sentinel on behalf of `by`. `None` guarantees that it had no
+    /// effect.
     async fn propose(
         &self,
         (entry, by): (&Entry, &str),
@@ -279,15 +282,16 @@ fn announcing(keyring: Arc<Keyring>) -> impl FnMut(NodeMessage) -> NodeMessage {
     }
 }
 
-/// A sentinel's document for operators.
+/// A sentinel's status document.
 pub(super) struct Status {
     pub(super) document: serde_json::Value,
     version: u64,
-    /// Whether the sentinel hears a leader and a majority.
+    /// Whether the sentinel can reach a leader and a majority.
     pub(super) has_quorum: bool,
 }
 
-/// The status from the first sentinel that has a quorum, or else from the one that knows most.
+/// Returns the status of the first sentinel with a quorum, or else the one with the newest
+/// topology.
 pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
     let mut newest: Option<Status> = None;
     for sentinel in sentinels {
@@ -304,13 +308,13 @@ pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
     newest
 }
 
-/// Has the first sentinel that answers rebuild the group from this topology.
+/// Requests that the first responsive sentinel rebuild the group from this topology.
 ///
 /// # Errors
-/// The reply's text.
+/// Returns the error reply.
 pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Result<(), String> {
     for sentinel in sentinels {
-        // Only one may be asked, so one that hangs is passed over before.
+        // Only one sentinel may receive the request, so skip unresponsive ones first.
         if sentinel.status(PATIENCE).await.is_none() {
             continue;
         }
@@ -323,13 +327,15 @@ pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Resu
                 sentinel.name
             )),
             Ok(Err(status)) => Err(format!("ERR the group was not rebuilt: {}", status.message())),
-            Err(_) => Err(format!("ERR the sentinel {} did not answer in time", sentinel.name)),
+            Err(_) => Err(format!("ERR the sentinel {} did not reply in time", sentinel.name)),
         };
     }
-    Err("NOQUORUM none of this node's sentinels answers: start them, with empty folders if theirs are lost".to_owned())
+    Err("NOQUORUM none of this node's sentinels answers: start them, with empty directories if \
+        theirs are lost"
+        .to_owned())
 }
 
-/// What happened, by the first sentinel that answers.
+/// Returns the cluster history from the first sentinel that replies.
 pub(super) async fn history(sentinels: &[Sentinel], since_ms: u64, count: u64) -> Option<String> {
     for sentinel in sentinels {
         if let Some(json) = sentinel.history(since_ms, count, PATIENCE).await {
@@ -339,8 +345,8 @@ pub(super) async fn history(sentinels: &[Sentinel], since_ms: u64, count: u64) -
     None
 }
 
-/// Puts an entry before the group through any sentinel that answers. Gives the outcome, and the
-/// version of the topology that an applied entry made. None: no sentinel took it.
+/// Proposes an entry through any responsive sentinel. Returns the outcome and, if applied, the
+/// resulting topology version; `None` if no sentinel accepted it.
 pub(super) async fn propose(
     sentinels: &[Sentinel],
     entry: (&Entry, &str),

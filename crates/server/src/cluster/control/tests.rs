@@ -1,4 +1,4 @@
-//! What the control plane answers without any sentinel at hand.
+//! Control plane tests that need no sentinel.
 
 use std::path::PathBuf;
 use std::sync::Arc;

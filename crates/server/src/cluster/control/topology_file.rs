@@ -1,6 +1,6 @@
-//! The last topology that the node accepted, on its disk.
+//! The on-disk copy of the node's last accepted topology.
 //!
-//! With it the node notices sentinels that know less than it does, and their group can be rebuilt from it.
+//! Used to detect sentinels with a stale topology, and to rebuild their group.
 //!
 //! ```text
 //! slotward-cluster-<port>.bin   message Topology of control.proto, then its CRC-64 (little-endian)
@@ -14,10 +14,10 @@ use std::time::Duration;
 use slotward_topology::Topology;
 use tokio::sync::watch;
 
-/// Between two writes. Changes in between are written together.
+/// Minimum interval between writes. Changes in between are coalesced.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Where the node with this port keeps it.
+/// The file's path for the node with this port.
 pub(super) fn path(port: u16) -> PathBuf {
     Path::new(super::DIR).join(format!("slotward-cluster-{port}.bin"))
 }
@@ -26,7 +26,7 @@ fn crc(bytes: &[u8]) -> [u8; 8] {
     slotward_rdb::crc64(0, bytes).to_le_bytes()
 }
 
-/// Reads it. The node can do without, so a damaged file is only reported.
+/// Loads the file. It is optional, so corruption is only logged.
 pub(super) fn read(path: &Path) -> Option<Topology> {
     let bytes = std::fs::read(path).ok().filter(|bytes| !bytes.is_empty())?;
     let intact = bytes.split_last_chunk().filter(|(body, sum)| crc(body) == **sum);
@@ -43,7 +43,7 @@ fn write(path: &Path, topology: &Topology) -> io::Result<()> {
     slotward_system::replace_private(path, &bytes)
 }
 
-/// Writes each new topology, and repeats a write that failed.
+/// Writes each new topology, and retries failed writes.
 pub(super) async fn keep(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
     while topologies.changed().await.is_ok() {
         let (path, topology) = (path.clone(), Arc::clone(&topologies.borrow_and_update()));

@@ -1,7 +1,8 @@
-//! Which version of what all nodes have alike is in force, here and on the others.
+//! Tracks which version of the cluster-wide state is in effect on this and other nodes.
 //!
-//! A client that has made an index or loaded a function may use it on any node next. So its reply waits until the other
-//! nodes have the change, too. One that does not answer in time gets it from the sentinels later.
+//! After creating an index or loading a function, a client may use it on any node, so its reply
+//! waits until the other nodes have applied the change. A node that times out gets it from the
+//! sentinels later.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,15 +16,15 @@ use crate::cluster::questions::{Answer, Question, ask_nodes};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
-/// How long a reply waits for the other nodes at most.
+/// Maximum time that a reply waits for the other nodes.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// So often a node that was asked looks whether it has the version.
+/// The interval at which a queried node polls its version.
 const LOOK: Duration = Duration::from_millis(1);
-/// What commands on data use, with its name in the question.
+/// The kinds of state that data commands depend on, with their names in the query.
 const AWAITED: [(CommonKind, &str); 2] =
     [(CommonKind::Functions, "functions"), (CommonKind::Indexes, "indexes")];
 
-/// The version that this node works with.
+/// The version in effect on this node.
 pub(super) fn in_force(node: &Node, kind: CommonKind) -> u64 {
     match kind {
         CommonKind::Functions => node.scripts.cluster_version(),
@@ -34,14 +35,14 @@ pub(super) fn in_force(node: &Node, kind: CommonKind) -> u64 {
     }
 }
 
-/// Is answered when the node has this version, or a later one. It is about no slots.
+/// A query that completes once the node has at least this version. It covers no slots.
 pub(crate) struct HasVersion {
     pub(super) kind: CommonKind,
     pub(super) version: u64,
 }
 
 impl HasVersion {
-    /// Returns when all nodes that the sentinels hear have answered, or have had their time.
+    /// Waits until all online nodes have replied or timed out.
     pub(super) async fn everywhere(&self, node: &Node) {
         let Some((_, name)) = AWAITED.iter().find(|(kind, _)| *kind == self.kind) else { return };
         let version = self.version.to_string();
@@ -50,7 +51,7 @@ impl HasVersion {
         let is_heard = |id| health.of(id).liveness == Liveness::Online;
         let deadline = Instant::now() + PATIENCE;
         for answer in ask_nodes(node, is_heard, (Self::KIND, words.as_args()), deadline) {
-            // The change stands, whatever comes of this.
+            // The change is committed regardless of the result.
             let _unanswered = answer.await;
         }
     }

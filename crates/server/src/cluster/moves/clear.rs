@@ -1,4 +1,4 @@
-//! Removing what slots hold that are not this shard's any more, or never came to be.
+//! Deletes the keys of slots that moved away or whose import was cancelled.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -15,16 +15,16 @@ use crate::node::Node;
 use crate::persistence::rollback;
 use crate::{cluster::control, platform::clock};
 
-/// Between two looks whether a lease is back.
+/// The polling interval while waiting for a lease.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);
-/// Between two attempts to write a rollback file.
+/// The retry interval for writing a rollback file.
 const ROLLBACK_RETRY: Duration = Duration::from_secs(5);
-/// Keys removed before others may have their slot.
+/// Keys deleted per acquisition of a slot's lock.
 const KEYS_PER_LOCK: usize = 64;
-/// So many removals are a piece.
+/// Batches deleted between two yields.
 const REMOVALS_PER_BREATH: usize = 32;
 
-/// Removes what has left, one slot after the other, while other moves go on.
+/// Background task that clears departed slots one at a time, concurrently with other moves.
 pub(super) async fn run(worker: Rc<Worker>) {
     let moves = &worker.node.moves;
     let mut removals = 0;
@@ -40,7 +40,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
                     unserved.leaving.extend(&saved);
                 }
                 Err(error) => {
-                    tracing::error!("keys of slots that belong to other shards stay: {error:#}");
+                    tracing::error!("cannot remove keys of slots owned by other shards: {error:#}");
                     tokio::time::sleep(ROLLBACK_RETRY).await;
                     moves.leave.notify_one();
                 }
@@ -48,7 +48,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
         }
         let first = || moves.strangers.lock().leaving.slots().next();
         while let Some(slot) = first() {
-            // It may come back meanwhile, and then what it holds is new.
+            // The slot may return in the meantime, with new data.
             let has_left = || moves.strangers.lock().leaving.contains(slot);
             for db in (0..worker.node.keyspace.databases()).map(DbIndex) {
                 while remove_some(&worker, db, slot, has_left).await {
@@ -66,14 +66,14 @@ pub(super) async fn run(worker: Rc<Worker>) {
     }
 }
 
-/// Those of these slots that hold keys and do not move key by key.
+/// Returns the subset of `slots` that has keys and is not migrating key by key.
 pub(super) fn with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
     let databases = (0..node.keyspace.databases()).map(DbIndex);
     let used = databases.flat_map(|db| node.keyspace.used_slots(db));
     used.filter(|slot| slots.contains(*slot) && !node.open_slots.is_open(*slot)).collect()
 }
 
-/// Removes whatever these slots hold, unless they are served here by now.
+/// Deletes all keys in these slots, skipping any slot that is now served here.
 pub(super) async fn clear(worker: &Worker, slots: &SlotRanges) {
     let keyspace = worker.node.keyspace;
     for db in (0..keyspace.databases()).map(DbIndex) {
@@ -85,7 +85,7 @@ pub(super) async fn clear(worker: &Worker, slots: &SlotRanges) {
     worker.node.replication.wake();
 }
 
-/// Removes some keys of a slot; false if there are no more, or none to be removed.
+/// Deletes a batch of a slot's keys. Returns false if the slot is empty or must not be cleared.
 async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() -> bool) -> bool {
     let node = &worker.node;
     if !may_append(node).await {

@@ -1,4 +1,5 @@
-//! The data of some slots as commands, as they were at one instant, and the log from there on.
+//! A point-in-time snapshot of a set of slots, encoded as commands, and a log reader starting at
+//! that point.
 
 use std::io;
 use std::sync::Arc;
@@ -18,23 +19,23 @@ use super::reports::Progress;
 use crate::node::Node;
 use crate::platform::threads::{Courtesy, stand_back};
 
-/// How much is sent at a time.
+/// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
-/// Parts that may wait; then the walk does.
+/// Maximum number of queued parts before backpressure blocks the scan.
 const PARTS_AHEAD: usize = 8;
-/// Entries walked between two looks at the barrier.
+/// Entries scanned between barrier checks.
 const WALK_ENTRIES: usize = 128;
-/// What one begins with.
+/// The prefix of an encoded transaction.
 const TRANSACTION: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
-/// Elements and bytes of large values in one command.
+/// Maximum elements and bytes of a large value per command.
 const ELEMENTS_MAX: usize = 512;
 const ELEMENT_BYTES_MAX: usize = 64 << 10;
 
-/// A copy that has begun.
+/// A copy in progress.
 pub(super) struct Copy {
-    /// The data, in parts. It is complete when the last one is empty.
+    /// The snapshot's parts. An empty part marks the end.
     pub(super) parts: mpsc::Receiver<Vec<u8>>,
-    /// What changes them afterwards.
+    /// The writes after the snapshot.
     pub(super) changes: FrameReader,
 }
 
@@ -59,7 +60,7 @@ pub(super) async fn begin(
         stand_back();
         let (keyspace, mut cursor) = (walking.keyspace, WalkCursor::within(slots));
         let (mut walked, mut courtesy) = (WalkStep::Part, Courtesy::new());
-        // Who takes the parts may have gone.
+        // The receiver may have been dropped.
         let mut hand_on = |part: Vec<u8>| parts.blocking_send(part).is_ok();
         let mut goes_on = true;
         while goes_on && walked != WalkStep::All {
@@ -81,7 +82,7 @@ pub(super) async fn begin(
     Ok(Copy { parts: taken, changes })
 }
 
-/// Takes entries from the walk, and from those who are about to change them.
+/// Receives entries from the scan, and from writers that are about to modify them.
 struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
@@ -92,7 +93,7 @@ struct Sink {
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let mut entries = entries.peekable();
-        // All of a group are of one slot.
+        // All entries of a group are in the same slot.
         let Some(first) = entries.peek() else { return };
         if self.slots.binary_search(&slot_of(first.key)).is_err() {
             return;
@@ -112,7 +113,8 @@ impl SnapshotSink for Sink {
 }
 
 impl Sink {
-    /// Hands on what there is, if it is so much; false if nobody takes it.
+    /// Sends the buffered commands if there are at least `bytes_min` bytes. Returns false if the
+    /// receiver is gone.
     fn hand_on(&self, bytes_min: usize, hand_on: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         for entry in std::mem::take(&mut *self.large.lock()) {
             if !self.out.lock().large(&entry, hand_on) {
@@ -126,22 +128,23 @@ impl Sink {
     }
 }
 
-/// Commands of a stream.
+/// A buffer of encoded commands.
 #[derive(Default)]
 pub(super) struct Commands {
     bytes: Vec<u8>,
-    /// The database that it is in, if that is known.
+    /// The selected database, if known.
     db: Option<DbIndex>,
 }
 
 impl Commands {
-    /// What was written so far; the next commands begin a stream of their own.
+    /// Takes the buffered bytes. Later commands start with a new `SELECT`.
     pub(super) fn take(&mut self) -> Vec<u8> {
         self.db = None;
         std::mem::take(&mut self.bytes)
     }
 
-    /// Writes what a stream has that is in this database: a command, or a transaction, which may select another.
+    /// Appends an encoded command or transaction for `db`. A transaction may select another
+    /// database.
     pub(super) fn verbatim(&mut self, db: DbIndex, commands: &[u8]) {
         self.select(db);
         self.bytes.extend_from_slice(commands);
@@ -177,14 +180,15 @@ impl Commands {
         self.command(&[b"RESTORE", key, b"0", &dump(value, false), b"REPLACE"]);
     }
 
-    /// Apart, so that a key whose time comes on the way is there for whoever gives it more.
+    /// Sets the expiry time with a separate command, so that a key that expires in transit still
+    /// exists for a later TTL extension.
     fn expire(&mut self, key: &[u8], at: Option<UnixMillis>) {
         if let Some(at) = at {
             self.command(&[b"PEXPIREAT", key, at.0.to_string().as_bytes()]);
         }
     }
 
-    /// Writes a large value in many commands; false if nobody takes them.
+    /// Splits a large value into multiple commands. Returns false if the receiver is gone.
     fn large(&mut self, entry: &LargeEntry, hand_on: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         let (db, key) = (entry.db, entry.key.as_slice());
         let mut pieces = Pieces { commands: self, hand_on, db, key, taken: true };
@@ -227,7 +231,7 @@ impl Commands {
     }
 }
 
-/// Commands that make one large value.
+/// Writes one large value as multiple commands.
 struct Pieces<'c, H> {
     commands: &'c mut Commands,
     hand_on: &'c mut H,
@@ -245,7 +249,7 @@ impl<H: FnMut(Vec<u8>) -> bool> Pieces<'_, H> {
         }
     }
 
-    /// The elements, many to a command.
+    /// Writes the elements in batches, one command per batch.
     fn put<const N: usize>(&mut self, name: &[u8], elements: impl Iterator<Item = [Vec<u8>; N]>) {
         let (mut words, mut bytes) = (Vec::new(), 0);
         let mut elements = elements.peekable();

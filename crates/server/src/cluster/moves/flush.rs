@@ -1,4 +1,5 @@
-//! Putting an incoming copy on the target's disk before the commit: the source removes its keys afterwards.
+//! Makes an incoming copy durable on the target before the commit, after which the source deletes
+//! its keys.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,32 +10,32 @@ use slotward_types::{ReplOffset, Slot};
 use crate::node::Node;
 use crate::persistence::{aof, saves};
 
-/// Between two looks whether another snapshot has ended.
+/// The polling interval while another snapshot is running.
 const SAVE_RETRY: Duration = Duration::from_millis(20);
 
-/// How long the in-sync set may take to confirm removals. A replica that hangs leaves the set before that.
+/// Timeout for the in-sync set to acknowledge deletions. A hung replica leaves the set before that.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether snapshots are what the node restarts from, and moves wait for them.
+/// Whether the node recovers from snapshots and moves must wait for one.
 fn needs_snapshot(node: &Node) -> bool {
     let settings = &node.live.load().settings;
     node.aof.is_off() && !settings.save.is_empty() && settings.slot_migration_save
 }
 
-/// `MoveData::saved` and `MoveData::synced` of a log that ends at `end`.
+/// `MoveOffsets::saved` and `MoveOffsets::synced` for a log that ends at `end`.
 pub(super) fn on_disk(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
     let synced = node.aof.durable().unwrap_or(end);
     let saved = needs_snapshot(node).then(|| ReplOffset(node.moves.saved.load(Ordering::Acquire)));
     (saved.unwrap_or(synced), synced)
 }
 
-/// Carries out `MoveEffect::Flush`. False if the disk has failed.
+/// Executes `MoveEffect::Flush`. Returns false on a disk error.
 pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
     if !node.aof.is_off() {
         return node.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
     let (role, wanted) = (node.role.load(), node.replication.offset());
-    // Moves that run side by side share a snapshot.
+    // Concurrent moves share a snapshot.
     while whole
         && node.role.load() == role
         && on_disk(node, wanted).0 < wanted
@@ -60,8 +61,9 @@ pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
     true
 }
 
-/// Waits until neither the disk nor an in-sync replica has old keys of a slot that is about to be imported key by key:
-/// the next master would take them for imported ones. False if that cannot be confirmed.
+/// Waits until neither the disk nor an in-sync replica has stale keys of a slot that is about to be
+/// imported key by key: the next master would mistake them for imported keys. Returns false if that
+/// cannot be confirmed.
 pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
     let (slots, end) = (node.moves.removed.lock().clone(), node.replication.offset());
     if !slots.contains(slot) {

@@ -1,12 +1,12 @@
-//! Moving slots whole to another shard: carries out what `slotward_failover::MoveMachine` decides.
+//! Atomic slot moves: executes the effects of `slotward_failover::MoveMachine`.
 //!
-//! The source's master sends a copy of the slots, then what changes them (`give`), to the target's master, which
-//! executes that as commands of its own (`take`): so its replicas and its files get it. Nobody is served from
-//! there before the sentinels' log gives the slots to the shard. For the last moments the source holds the locks
-//! of the slots: whoever wants them waits, and then executes, or is sent on.
+//! The source's master sends a snapshot of the slots, then later writes (`source`). The target's
+//! master executes them as its own commands (`target`), so they reach its replicas and files. It
+//! does not serve the slots until the sentinels' log assigns them to its shard. During the final
+//! handoff the source holds the slot locks: commands wait, then execute or are redirected.
 //!
-//! **Invariant:** data of slots that belong to another shard are shown to nobody, and are gone before the slots
-//! come back in another way.
+//! **Invariant:** data in another shard's slots is never visible, and is deleted before the slots
+//! return by other means.
 
 mod clear;
 mod copy;
@@ -47,22 +47,23 @@ pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
 pub(crate) use target::{Answer, Source, serve};
 
-/// How often the machine looks at the clock while something moves.
+/// The tick interval while a move is in progress.
 const TICK: Duration = Duration::from_millis(10);
-/// Between two pieces of what nobody waits for, so that clients get the processor where there are few.
+/// The pause between batches of background work, so that clients get CPU time on hosts with few
+/// cores.
 const BREATH: Duration = Duration::from_millis(1);
-/// How long the source waits for the locks of all slots, which it needs for their last moments.
+/// Timeout for the source to lock all slots for the final handoff.
 const LOCKS_PATIENCE: Duration = Duration::from_millis(500);
 
-/// What reaches the node's part in slot moves.
+/// A message to the slot move task.
 pub(crate) enum Event {
-    /// For the machine.
+    /// An event for the state machine.
     Machine(MoveEvent),
-    /// The node is master no more: told when it holds up nobody.
+    /// The node is no longer master. The sender is notified once all slot locks are released.
     SteppedDown(oneshot::Sender<()>),
-    /// A source has connected; what is said to it goes in here.
+    /// A source connected. Progress reports for it go to `acks`.
     Opened { key: StageKey, attempt: u32, from: Member, answers: mpsc::UnboundedSender<Answer> },
-    /// It sent a piece, with these commands: told when it is dealt with.
+    /// A source sent a piece with these commands. `done` is notified once it is processed.
     Piece {
         key: StageKey,
         attempt: u32,
@@ -72,42 +73,42 @@ pub(crate) enum Event {
     },
 }
 
-/// Slots with data that are not, or not yet, to be served.
+/// Slots that have data but must not be served, or not yet.
 #[derive(Debug, Default)]
 struct Strangers {
-    /// A copy that comes, or came, by a move.
+    /// Copies staged by incoming moves.
     staged: BTreeMap<MoveId, SlotRanges>,
-    /// What has left, and is being removed.
+    /// Slots that moved away and are being cleared.
     leaving: SlotRanges,
-    /// What is to be removed once it is in a rollback file.
+    /// Slots to clear once their keys are in a rollback file.
     stranded: SlotRanges,
 }
 
-/// The node's part in slot moves, as the rest of it sees it.
+/// The slot move state shared with the rest of the node.
 #[derive(Default)]
 pub(crate) struct Moves {
     inbox: OnceLock<mpsc::UnboundedSender<Event>>,
     strangers: Mutex<Strangers>,
-    /// Something has left.
+    /// Wakes the task that clears slots.
     leave: Notify,
-    /// What takes time is broken off: the node is to be master no more.
+    /// Aborts long-running work because the node is stepping down.
     steps_down: AtomicBool,
-    /// How often databases were emptied.
+    /// The number of database flushes.
     flushes: AtomicU64,
-    /// Up to which offset the last snapshot that a move has asked for holds the log, in this epoch.
+    /// The log offset covered by the last snapshot that a move requested in this epoch.
     saved: AtomicU64,
     /// Slots whose old keys a replica or the disk may still have.
     removed: Mutex<SlotRanges>,
     /// Fencing tokens of `MIGRATE`.
     pub(crate) fencing: Fencing,
-    /// Slots that a replica may not have whole.
+    /// Slots that may be incomplete on a replica.
     pub(crate) replica_slots: ReplicaSlots,
-    /// What became of them.
+    /// The status of current and recent moves.
     pub(crate) reports: Reports,
 }
 
 impl Moves {
-    /// Takes part from now on.
+    /// Starts the slot move task.
     pub(crate) fn start(&self, node: &Arc<Node>, me: Member) {
         let (inbox, events) = mpsc::unbounded_channel();
         assert!(self.inbox.set(inbox).is_ok(), "slot moves start once");
@@ -116,36 +117,37 @@ impl Moves {
 
     fn send(&self, event: Event) {
         if let Some(inbox) = self.inbox.get() {
-            // It ends with the process.
+            // The task runs until the process exits.
             let _ended = inbox.send(event);
         }
     }
 
-    /// Something that the machine has to know.
+    /// Sends an event to the state machine.
     pub(crate) fn tell(&self, event: MoveEvent) {
         self.send(Event::Machine(event));
     }
 
-    /// The node is master no more, or about to be. Returns when it holds no slots back and sends nothing.
+    /// Aborts all moves because the node is stepping down. Returns once no slots are paused and
+    /// nothing is being sent.
     pub(crate) async fn step_down(&self) {
         self.steps_down.store(true, Ordering::SeqCst);
         let (done, is_done) = oneshot::channel();
         self.send(Event::SteppedDown(done));
-        // Without moves there is nobody to answer.
+        // There is no reply if the task was never started.
         let _ended = is_done.await;
     }
 
-    /// Keys of a slot that is not served here were removed.
+    /// Records that keys were deleted from a slot that is not served here.
     pub(crate) fn note_removal(&self, slot: Slot) {
         self.removed.lock().insert(slot);
     }
 
-    /// A database is about to be emptied, and with it what is staged there.
+    /// Called before a database flush, which also deletes staged data.
     pub(crate) fn on_flush(&self) {
         self.flushes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Slots that are not to be served by this shard, whoever owns them.
+    /// The slots that this shard must not serve, regardless of ownership.
     pub(crate) fn closed(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
         let strangers = self.strangers.lock();
         let mut closed = strangers.leaving.clone();
@@ -158,7 +160,7 @@ impl Moves {
         closed
     }
 
-    /// Whether the slot holds data that nobody here is to see.
+    /// Whether the slot's data must be hidden from clients.
     pub(crate) fn hides(&self, slot: Slot) -> bool {
         let strangers = self.strangers.lock();
         strangers.leaving.contains(slot)
@@ -166,7 +168,7 @@ impl Moves {
             || strangers.staged.values().any(|slots| slots.contains(slot))
     }
 
-    /// The first slot from this one on that holds keys of the database for all to see.
+    /// The first slot at or after `from` with visible keys in `db`.
     pub(crate) fn next_shown_slot(
         &self,
         keyspace: &Keyspace,
@@ -182,8 +184,8 @@ impl Moves {
     }
 }
 
-/// Slots that wait for the log's verdict. Behind the gate of several slots, so that no action of the barrier
-/// finds them taken.
+/// Slots locked until the move is committed or cancelled. Also holds the multi-slot lock, so that
+/// no barrier action finds them locked.
 struct Paused {
     _slots: Locked<'static>,
     _gate: Gate,
@@ -197,14 +199,14 @@ struct Shell {
     topology: Arc<Topology>,
     outgoing: BTreeMap<MoveId, OutgoingCopy>,
     paused: BTreeMap<MoveId, Paused>,
-    /// Connections of sources.
+    /// The reply channels of connected sources.
     answers: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<Answer>>,
     staged: BTreeMap<StageKey, SlotRanges>,
-    /// How many flushes they have seen.
+    /// The last observed flush count.
     flushes: u64,
-    /// Copies that lack what a flush took: they never arrive, but begin anew.
+    /// Copies made incomplete by a flush. They must restart and are never committed.
     torn: BTreeSet<MoveId>,
-    /// Of the piece that the machine is asked about.
+    /// The payload of the piece being processed.
     commands: Vec<u8>,
     was_busy: bool,
 }
@@ -267,7 +269,7 @@ impl Shell {
             Event::Machine(event) => self.step(event).await,
             Event::SteppedDown(done) => {
                 self.step(MoveEvent::NotMaster).await;
-                // Who asked may have gone.
+                // The receiver may have been dropped.
                 let _gone = done.send(());
             }
             Event::Opened { key, attempt, from, answers } => {
@@ -289,13 +291,13 @@ impl Shell {
         }
     }
 
-    /// A flush that comes later than this concerns slots as they arrive: their source has paused if the machine
-    /// now proposes the commit.
+    /// Invalidates staged copies after a flush. A flush after this check counts as following the
+    /// slots' arrival: if the machine now proposes the commit, the source has already paused.
     fn look_for_flushes(&mut self) {
         let flushes = self.node.moves.flushes.load(Ordering::SeqCst);
         if flushes != std::mem::replace(&mut self.flushes, flushes) {
             self.torn = self.staged.keys().map(|key| key.id).collect();
-            // Their connections end.
+            // This closes the sources' connections.
             self.answers.clear();
         }
     }
@@ -323,7 +325,8 @@ impl Shell {
         }
     }
 
-    /// What was staged or leaving is of one epoch. Another master may since have brought the same slots here.
+    /// Resets the per-epoch staged and leaving slots. Another master may have imported the same
+    /// slots since.
     fn forget_epoch(&mut self) {
         self.staged.clear();
         self.torn.clear();
@@ -348,7 +351,7 @@ impl Shell {
         }
     }
 
-    /// Does what the machine wants; gives what it has to hear of that.
+    /// Executes an effect, and returns any resulting event for the state machine.
     async fn perform(&mut self, effect: MoveEffect) -> Option<MoveEvent> {
         match effect {
             MoveEffect::Propose(Entry::CommitMove { id, .. }) if self.torn.contains(&id) => {}
@@ -366,7 +369,7 @@ impl Shell {
             MoveEffect::Resume { id } | MoveEffect::Redirect { id } => {
                 self.paused.remove(&id);
             }
-            // It was told with the pause.
+            // `pause` already gave the sender the final offset.
             MoveEffect::SendFinal { .. } => {}
             MoveEffect::Flush { id, whole } => {
                 let node = Arc::clone(&self.node);
@@ -381,7 +384,8 @@ impl Shell {
                         MoveEvent::StageFailed(id)
                     });
                 });
-                // The machine notes where the piece ends in its next step, which must not see more than is flushed.
+                // The machine records the piece's end offset in its next step, which must not see
+                // more than is being flushed.
                 return Some(MoveEvent::Tick);
             }
             MoveEffect::RefuseStream { id, attempt } => {
@@ -389,7 +393,7 @@ impl Shell {
             }
             MoveEffect::TellStaged { id, attempt, to: _, upto, held } => {
                 if let Some(answers) = self.answers.get(&(id, attempt)) {
-                    // Its source may have gone.
+                    // The source may have disconnected.
                     let _gone = answers.send(Answer { upto, held });
                 }
             }
@@ -397,7 +401,7 @@ impl Shell {
         None
     }
 
-    /// Takes the slots' locks. If that takes too long, nothing is held back and nothing was promised.
+    /// Locks the slots. On timeout, no locks are held and no final offset was sent.
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
         let taking = locking::lock_outside(&self.node, slots.slots());
         let Ok((gate, locked)) = timeout(LOCKS_PATIENCE, taking).await else {
@@ -405,7 +409,7 @@ impl Shell {
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
         };
-        // Who sends on this thread looks at the log and at this in one breath.
+        // The sender runs on this thread, so reading the log's end and setting its limit is atomic.
         let end = self.node.replication.offset();
         if let Some(outgoing) = self.outgoing.get(&id) {
             outgoing.end_at(end);
@@ -425,7 +429,7 @@ impl Shell {
                 }
                 if let Err(error) = self.execute(&commands).await {
                     self.torn.insert(key.id);
-                    tracing::error!("slot move {}: its copy cannot be kept: {error:#}", key.id);
+                    tracing::error!("slot move {}: its copy cannot be stored: {error:#}", key.id);
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Piece::Part(..) = piece {
@@ -451,14 +455,14 @@ impl Shell {
         None
     }
 
-    /// Has the keys of these slots written to a rollback file, and then removed.
+    /// Schedules the keys of these slots to be saved to a rollback file and then deleted.
     fn discard(&self, slots: &SlotRanges) {
         let stranded = clear::with_keys(&self.node, slots);
         self.node.moves.strangers.lock().stranded.extend(&stranded);
         self.node.moves.leave.notify_one();
     }
 
-    /// Whether a master that is up owns these slots. If not, a staged copy may be the only one.
+    /// Whether an online master owns these slots. If not, a staged copy may be the only one.
     fn have_live_owner(&self, slots: &SlotRanges) -> bool {
         let health = control::health(&self.node);
         self.topology.shards.values().any(|shard| {
@@ -466,7 +470,8 @@ impl Shell {
         })
     }
 
-    /// Empties the slots for a copy. Keys that no move has left there go to a rollback file first.
+    /// Clears the slots for a new copy. Keys that are not left over from a move go to a rollback
+    /// file first.
     async fn begin(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
         let mut stranded = clear::with_keys(&self.node, &slots);
         stranded.remove(&stranded.common(&self.node.moves.strangers.lock().leaving));
@@ -508,7 +513,7 @@ impl Shell {
             let units = parser.next_units(GROUP)?;
             let mut at = 0;
             while at < units.len() {
-                anyhow::ensure!(clear::may_append(node).await, "this node is master no more");
+                anyhow::ensure!(clear::may_append(node).await, "this node is no longer master");
                 at += match in_one_slot(node, &units, at)[..] {
                     [] => {
                         execute_unit(&mut applier, &units.get(at)).await?;
@@ -524,7 +529,7 @@ impl Shell {
                         together.len()
                     }
                 };
-                // Slots that are not whole are not to be served here.
+                // Incomplete slots must not be served.
                 applier.outcome()?;
             }
             if units.is_empty() {
@@ -535,7 +540,8 @@ impl Shell {
     }
 }
 
-/// The commands from this unit on that are about keys of the same slot: nearly all of a copy are.
+/// The consecutive commands starting at `from` that target the same slot, as nearly all of a copy's
+/// do.
 fn in_one_slot<'u>(node: &Node, units: &Units<'u>, from: usize) -> SmallVec<[Simple<'u>; GROUP]> {
     let simple = |unit: Unit<'u>| match unit.len() {
         1 => unit.commands().next().and_then(|(db, argv)| Simple::of(node, DbIndex(db), argv)),

@@ -1,4 +1,4 @@
-//! What became of slot moves, for those who ask.
+//! Status reports for current and recent slot moves.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,57 +8,57 @@ use parking_lot::Mutex;
 use slotward_topology::{MoveId, SlotRanges, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
-/// A move in which this node's shard takes part, or took.
+/// A current or past move involving this node's shard.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
-    /// Which.
+    /// The move's id.
     pub(crate) id: MoveId,
-    /// What moves.
+    /// The slots being moved.
     pub(crate) slots: SlotRanges,
     /// The source's master when it began.
     pub(crate) source: NodeId,
     /// The target's master.
     pub(crate) target: NodeId,
-    /// Whether it leaves this shard.
+    /// Whether this shard is the source.
     pub(crate) leaves: bool,
     /// When this node learned of it.
     pub(crate) began: UnixMillis,
     /// When it learned of its end.
     pub(crate) ended: Option<UnixMillis>,
-    /// Whether the slots have arrived.
+    /// Whether the move was committed.
     pub(crate) has_arrived: bool,
-    /// How far the last copy has got. Only the source's master knows.
+    /// The progress of the latest copy. Tracked only on the source's master.
     pub(crate) progress: Arc<Progress>,
 }
 
-/// The keys of a copy.
+/// A copy's progress, in keys.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Those that have been copied.
+    /// Keys copied so far.
     pub(super) done: AtomicU64,
-    /// Those that were there a moment before it began.
+    /// The key count just before the copy started.
     total: u64,
 }
 
 impl Progress {
-    /// Keys that have been copied, and of how many.
+    /// Returns (copied, total).
     pub(crate) fn keys(&self) -> (u64, u64) {
         let done = self.done.load(Ordering::Relaxed);
         (done, self.total.max(done))
     }
 }
 
-/// The newest last.
+/// Move reports, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Reports(Mutex<VecDeque<Report>>);
 
 impl Reports {
-    /// All that are remembered.
+    /// Returns all retained reports.
     pub(crate) fn all(&self) -> Vec<Report> {
         self.0.lock().iter().cloned().collect()
     }
 
-    /// A copy of so many keys begins, perhaps not the move's first.
+    /// Starts tracking a copy of `total` keys, replacing any earlier attempt.
     pub(super) fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
         let progress = Arc::new(Progress { done: AtomicU64::new(0), total });
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
@@ -67,7 +67,7 @@ impl Reports {
         progress
     }
 
-    /// Notes what a newer topology says. The oldest beyond `reports_max` are forgotten.
+    /// Updates the reports from a newer topology, keeping the newest `reports_max`.
     pub(super) fn follow(
         &self,
         now: UnixMillis,

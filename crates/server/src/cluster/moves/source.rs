@@ -1,4 +1,5 @@
-//! The side that gives: sends a copy of the slots to the target's master, then what changes them.
+//! The source of a slot move: sends a snapshot of the slots to the target's master, then later
+//! writes.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,16 +24,16 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::Stream;
 
-/// How much of the log is looked at before what concerns the slots is sent.
+/// Maximum log bytes scanned per batch.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How long the target may take to answer, or to take more.
+/// Timeout for connecting and writing to the target.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a copy waits for the sake of its rate, before it looks whether that has changed.
+/// Maximum sleep before the rate limit is read again.
 const PACE_WAIT_MAX: Duration = Duration::from_millis(50);
-/// Longest answer of the target.
+/// Maximum size of a reply from the target.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// What is to be sent, and to whom.
+/// The slots to send and their destination.
 pub(super) struct Job {
     pub(super) key: StageKey,
     pub(super) attempt: u32,
@@ -41,16 +42,16 @@ pub(super) struct Job {
     pub(super) slots: SlotRanges,
 }
 
-/// A copy that is being sent, until this is dropped.
+/// An outgoing copy. Dropping it stops the transfer.
 pub(super) struct OutgoingCopy {
-    /// Which connection it is.
+    /// The connection attempt.
     pub(super) attempt: u32,
     end: watch::Sender<Option<ReplOffset>>,
     _alive: oneshot::Sender<Infallible>,
 }
 
 impl OutgoingCopy {
-    /// Begins to send. That it has ended by itself is told to the node's machine.
+    /// Starts sending. Failures are reported to the state machine.
     pub(super) fn start(worker: &Rc<Worker>, job: Job) -> OutgoingCopy {
         let (end, ends) = watch::channel(None);
         let (alive, stopped) = oneshot::channel();
@@ -69,14 +70,14 @@ impl OutgoingCopy {
         OutgoingCopy { attempt, end, _alive: alive }
     }
 
-    /// Nothing behind this offset of the log concerns the slots, and nothing behind it was sent: that is said
-    /// in one breath with looking at the log's end.
+    /// Sets the final offset: nothing after it touches the slots or has been sent. The caller must
+    /// not yield between reading the log's end and this call.
     pub(super) fn end_at(&self, end: ReplOffset) {
         self.end.send_replace(Some(end));
     }
 }
 
-/// How many keys these slots have, in all databases.
+/// Counts the keys in these slots, across all databases.
 async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
     let (keyspace, now) = (worker.node.keyspace, clock::unix_now());
     let live = worker.node.live.load_full();
@@ -126,12 +127,12 @@ async fn send_slots(
     let mut is_over = false;
     loop {
         link.read_answers(node, job)?;
-        // No pause from here to where `sent_to` moves on: see `OutgoingCopy::end_at`.
+        // Do not await between here and updating `sent_to`: see `OutgoingCopy::end_at`.
         let limit = *ends.borrow_and_update();
         let upto =
             copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| chosen.take(frame, bytes))?;
         if let Some(command) = chosen.overtaken.take() {
-            bail!("{command} concerns more than the slots: the copy begins anew");
+            bail!("{command} also affects other slots: restarting the copy");
         }
         if upto > sent_to {
             let (from, to) = (sent_to.to_string(), upto.to_string());
@@ -153,15 +154,16 @@ async fn send_slots(
     }
 }
 
-/// Keeps a copy to the rate that is set.
+/// Limits a copy to the configured rate.
 struct Pace {
-    /// Bytes that were sent and that the rate has not allowed for yet.
+    /// Bytes sent in excess of the rate's allowance.
     sent: f64,
     since: Instant,
 }
 
 impl Pace {
-    /// How long to wait before asking again, if more has to wait. The rate may change meanwhile.
+    /// Returns the time to sleep before checking again, or `None` if sending may continue. The rate
+    /// may change in between.
     fn wait(&mut self, node: &Node) -> Option<Duration> {
         let rate = node.live.load().settings.slot_migration_bytes_per_second as f64;
         let now = Instant::now();
@@ -172,12 +174,12 @@ impl Pace {
     }
 }
 
-/// Takes from the log what concerns the slots.
+/// Filters the log for writes to the moving slots.
 struct Chosen<'n> {
     node: &'n Arc<Node>,
     slots: Arc<[Slot]>,
     commands: Commands,
-    /// A command that concerns them and others.
+    /// A command that affects both moving and other slots.
     overtaken: Option<String>,
 }
 
@@ -198,7 +200,7 @@ impl Chosen<'_> {
         self.commands.verbatim(DbIndex(frame.db), bytes);
     }
 
-    /// What is not about one slot only is read command by command.
+    /// Inspects a frame that is not limited to one slot, command by command.
     fn look_into(&mut self, frame: &Frame, bytes: &[u8]) {
         let databases = self.node.keyspace.databases();
         let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
@@ -214,7 +216,7 @@ impl Chosen<'_> {
                     return;
                 }
                 indexes.clear();
-                // What was executed has its keys where they belong.
+                // Key extraction cannot fail for a command that was executed.
                 let _ = table.registry().keys_of(id, argv, &mut indexes);
                 for index in &indexes {
                     let is_ours = self.has(slot_of(&argv[*index]));
@@ -266,12 +268,12 @@ impl TargetConnection {
         Ok(())
     }
 
-    /// Tells the machine what the target has said: `<offset> <0 or 1>` on each line.
+    /// Passes the target's progress reports to the state machine. Each line is `<offset> <0 or 1>`.
     fn read_answers(&mut self, node: &Node, job: &Job) -> anyhow::Result<()> {
         let mut bytes = [0; 1024];
         loop {
             match self.stream.try_read(&mut bytes) {
-                Ok(0) => bail!("the target ended the connection"),
+                Ok(0) => bail!("the target closed the connection"),
                 Ok(count) => self.answers.extend_from_slice(&bytes[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error.into()),
@@ -280,12 +282,12 @@ impl TargetConnection {
         while let Some(end) = memchr::memchr(b'\n', &self.answers) {
             let line: Vec<u8> = self.answers.drain(..=end).collect();
             let line = std::str::from_utf8(&line)?.trim();
-            let (upto, held) = line.split_once(' ').context("the target says nonsense")?;
+            let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
             let (upto, held) = (ReplOffset(upto.parse()?), held == "1");
             let (id, attempt) = (job.key.id, job.attempt);
             node.moves.tell(MoveEvent::Staged { id, attempt, upto, held });
         }
-        ensure!(self.answers.len() <= ANSWER_BYTES_MAX, "the target's answer never ends");
+        ensure!(self.answers.len() <= ANSWER_BYTES_MAX, "the target's reply is too long");
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The side that takes: a connection of the source's master, piece by piece.
+//! The target of a slot move: reads pieces from the source master's connection.
 
 use std::io;
 use std::rc::Rc;
@@ -13,28 +13,28 @@ use tokio::sync::{mpsc, oneshot};
 use super::Event;
 use crate::execution::conn::DetachedConnection;
 
-/// How much is read at a time.
+/// Bytes per socket read.
 const READ_BYTES: usize = 64 << 10;
-/// Longest piece: one that a single value makes.
+/// Maximum size of a piece, which may be one large value.
 const PIECE_BYTES_MAX: usize = 1 << 30;
 
-/// Who sends, and what for.
+/// Identifies an incoming copy and its sender.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source {
-    /// For which copy.
+    /// The staged copy.
     pub(crate) key: StageKey,
-    /// Which connection of that source.
+    /// The source's connection attempt.
     pub(crate) attempt: u32,
-    /// Who.
+    /// The source's master.
     pub(crate) from: Member,
 }
 
-/// How far the copy is: up to which offset of the source's log, and whether all who may be promoted hold it.
+/// A progress report to the source.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Answer {
-    /// The offset.
+    /// The staged offset in the source's log.
     pub(crate) upto: ReplOffset,
-    /// Whether they do.
+    /// Whether all promotable replicas hold the snapshot.
     pub(crate) held: bool,
 }
 
@@ -84,7 +84,8 @@ async fn converse(
     }
 }
 
-/// The piece at the beginning of the buffer with its commands, if it has come whole, and where it ends.
+/// Parses the first piece in the buffer, if complete. Returns it with its commands and end
+/// position.
 fn next_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize)>> {
     let limits = Limits { bulk_bytes_max: PIECE_BYTES_MAX, args_max: 4, ..Limits::default() };
     let mut spans = Vec::new();
@@ -92,7 +93,7 @@ fn next_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize
     let Decoded::Command { end } = decoded else { return Ok(None) };
     let argv = Args::new(buffer, &spans);
     let number = |index| -> anyhow::Result<u64> {
-        let text = argv.get(index).context("too few words")?;
+        let text = argv.get(index).context("too few arguments")?;
         Ok(std::str::from_utf8(text)?.parse()?)
     };
     let (piece, commands) = match (argv.get(0), argv.len()) {
@@ -104,7 +105,7 @@ fn next_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize
             (Piece::Entries(ReplOffset(number(1)?), ReplOffset(number(2)?)), argv[3].to_vec())
         }
         (Some(b"FINAL"), 2) => (Piece::Final(ReplOffset(number(1)?)), Vec::new()),
-        _ => bail!("what came is no piece of a copy"),
+        _ => bail!("unexpected message in a slot move stream"),
     };
     Ok(Some((piece, commands, end)))
 }

@@ -1,4 +1,4 @@
-//! The connection to the server that gets the keys.
+//! The connection to the target of `MIGRATE`.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use crate::services::fencing::Token;
 const NOT_CONNECTED: CmdError = CmdError::text("IOERR error or timeout connecting to the client");
 const NO_REPLY: CmdError = CmdError::text("IOERR error or timeout reading from target instance");
 
-/// The other server.
+/// The target server.
 pub(super) struct Target {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) db: i64,
     pub(super) timeout: Duration,
-    /// Whether the worker itself waits for it, as it has to in a transaction or a script.
+    /// Whether to block the worker thread, as required in a transaction or script.
     pub(super) blocks: bool,
 }
 
-/// The error for an error of the other server.
+/// Wraps an error reply from the target.
 pub(super) fn refused(text: &str) -> CmdError {
     CmdError::Other(format!("ERR Target instance replied with error: {text}").into())
 }
@@ -44,7 +44,7 @@ impl Target {
         let (node, token) = (&**call.node, self.token(call));
         let request = self.request(node, options, token, keys);
         let preamble = usize::from(options.login.is_some()) + 1;
-        // The reply to the token does not count: an older node does not know tokens.
+        // Ignore the reply to the fencing token: older nodes do not support it.
         let first_key = preamble + usize::from(token.is_some());
         let exchange = || self.exchange(node, &request, first_key + keys.len());
         let mut replies = if self.blocks { block_on(exchange) } else { exchange().await }?;
@@ -78,7 +78,7 @@ impl Target {
                     }
                     return Ok(replies);
                 }
-                // It may have been closed long ago, with nothing sent over it.
+                // The cached connection may have been closed while idle. Retry on a new one.
                 Ok(Err(_)) if was_cached => {}
                 _ => {
                     node.moves.fencing.on_timeout();
@@ -146,7 +146,7 @@ impl Target {
     }
 }
 
-/// Runs a future on a runtime of its own, while the calling thread waits.
+/// Runs a future on a dedicated runtime, blocking the calling thread.
 fn block_on<T: Send, F: Future<Output = Result<T, CmdError>>>(
     start: impl FnOnce() -> F + Send,
 ) -> Result<T, CmdError> {

@@ -1,8 +1,9 @@
-//! Dumping keys and removing them once the other server has them.
+//! Dumps keys, and deletes them once the target has them.
 //!
-//! A key stays usable while it is sent. If it changes meanwhile it is sent again, in the end under its slot's lock.
+//! A key stays accessible while it is sent. If it changes, it is resent, and the last attempt holds
+//! its slot's lock.
 //!
-//! **Invariant:** a key is removed here only as the other server has it.
+//! **Invariant:** a key is deleted here only if the target has its current value.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,26 +19,27 @@ use crate::cluster::open_slots::InFlight;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::platform::clock;
 
-/// How often a key is sent without its slot's lock.
+/// Maximum number of attempts without the slot's lock.
 const TRIES: usize = 3;
-/// The longest wait for the other server under a slot's lock, during which the node cannot change its role.
+/// Maximum wait for the target under a slot's lock, during which the node cannot change its role.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A key that has yet to move.
 pub(super) struct Pending {
     pub(super) name: Vec<u8>,
-    /// Whether the other server has an older copy.
+    /// Whether the target has an older copy.
     pub(super) was_sent: bool,
     in_flight: Option<InFlight>,
 }
 
-/// A key as it was when it was read.
+/// A serialized snapshot of a key.
 pub(super) struct Dumped {
     pub(super) key: Pending,
     pub(super) payload: Vec<u8>,
     /// In milliseconds, 0 if it does not expire. `None` if the key was deleted after it had been sent.
     pub(super) ttl: Option<i64>,
-    /// The other ends of its compaction rules, in a slot that moves. Apart, each would drop the rule.
+    /// In a migrating slot, the time series linked to this one by compaction rules. They must move
+    /// together, or each would drop the rule.
     linked: Vec<Vec<u8>>,
     watch: Watch,
 }
@@ -46,7 +48,7 @@ struct Transfer<'o> {
     options: &'o Options,
     target: Target,
     has_sent: bool,
-    /// The first error of the other server.
+    /// The target's first error reply.
     refusal: Option<String>,
 }
 
@@ -87,7 +89,8 @@ pub(super) async fn run(
 }
 
 impl Transfer<'_> {
-    /// Sends keys while clients use them, and returns those that have changed. Linked keys are set aside.
+    /// Sends keys without holding their locks, and returns those modified meanwhile. Linked keys
+    /// are deferred to `linked`.
     async fn send_unlocked(
         &mut self,
         call: &mut NodeCall<'_>,
@@ -113,7 +116,7 @@ impl Transfer<'_> {
         Ok(changed)
     }
 
-    /// Sends keys whose slots are held, with those that they are linked to.
+    /// Sends keys and their linked keys while holding their slot locks.
     async fn send_locked(
         &mut self,
         call: &mut NodeCall<'_>,
@@ -135,7 +138,7 @@ impl Transfer<'_> {
             .try_for_each(|dumped| remove(call, locked, dumped.key))
     }
 
-    /// Returns the keys that are to be removed here.
+    /// Sends the keys, and returns those to delete locally.
     async fn send(
         &mut self,
         call: &NodeCall<'_>,
@@ -156,7 +159,7 @@ impl Transfer<'_> {
         Ok(moved)
     }
 
-    /// Reads a key, if there is anything to send, and watches it from now on.
+    /// Serializes a key and starts watching it. Returns `None` if there is nothing to send.
     fn dump(
         &self,
         call: &mut NodeCall<'_>,
@@ -166,7 +169,8 @@ impl Transfer<'_> {
         let (node, db) = (call.node, call.conn.db);
         let found = node.keyspace.key(&key.name);
         let is_moving = !self.options.copies && node.open_slots.is_open(found.slot);
-        let watch = node.keyspace.watch(locked.guard(found.slot).expect("it is held"), db, &found);
+        let watch =
+            node.keyspace.watch(locked.guard(found.slot).expect("the slot is locked"), db, &found);
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
         let ttl = view.expires_at(&found).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
@@ -178,7 +182,8 @@ impl Transfer<'_> {
         }
         linked.retain(|name| view.peek_series(&node.keyspace.key(name)).is_some());
         call.propagate_expired(&mut view);
-        // If it is gone because it has moved in another way, the copy may be the only one.
+        // If the key is missing because it was moved by other means, the target's copy may be the
+        // only one.
         let deletes_copy = key.was_sent
             && key.in_flight.as_ref().is_some_and(InFlight::is_exclusive)
             && node.role.load() == call.word
@@ -190,7 +195,7 @@ impl Transfer<'_> {
     }
 }
 
-/// Removes a key that the other server has.
+/// Deletes a key that the target has stored.
 fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending) -> CommandResult {
     let (node, db) = (call.node, call.conn.db);
     if node.role.load() != call.word {

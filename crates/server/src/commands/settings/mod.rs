@@ -1,7 +1,8 @@
-//! Changes of settings while the node runs, and their effects outside our own memory: ports that are served, what the
-//! kernel is told.
+//! Runtime configuration changes and their side effects, such as listening ports and kernel
+//! parameters.
 //!
-//! A change is made whole or not at all: what fails is named, and what was done before it is undone.
+//! Changes are atomic: on failure, the error names the setting and earlier side effects are rolled
+//! back.
 
 pub(crate) mod shared;
 
@@ -19,10 +20,11 @@ use crate::{
     cluster::control, connections::tls, execution::eviction, persistence::aof, platform::memory,
 };
 
-/// The setting that cannot be, and why.
+/// The rejected setting and the reason.
 pub(crate) type Refused = (&'static str, &'static str);
 
-/// An effect: the setting that is blamed, whether it has to change, and the change.
+/// A side effect: the setting named in errors, a test for whether it changed, and the function that
+/// applies it.
 type Effect = (
     &'static str,
     fn(&Settings, &Settings) -> bool,
@@ -58,7 +60,11 @@ const EFFECTS: &[Effect] = &[
     (
         "tcp-keepalive",
         |old, new| old.tcp_keepalive != new.tcp_keepalive,
-        |node, new| node.listening.set_keepalive(new).map_err(|_| "The system refuses it."),
+        |node, new| {
+            node.listening
+                .set_keepalive(new)
+                .map_err(|_| "The operating system rejected the value.")
+        },
     ),
     (
         "port",
@@ -82,17 +88,17 @@ const EFFECTS: &[Effect] = &[
     ),
 ];
 
-/// What is logged, and in which form.
+/// Applies the log level and format.
 fn set_log(node: &Arc<Node>, new: &Settings) -> Result<(), &'static str> {
     (node.set_log_level)(new.loglevel);
     slotward_system::set_log_format(new.log_format);
     Ok(())
 }
 
-/// Changes settings, with everything that follows from it.
+/// Changes settings and applies their side effects.
 ///
 /// # Errors
-/// The reply's text. Everything is as before then.
+/// Returns the error reply. Nothing is changed in that case.
 pub(crate) fn change(
     worker: &Rc<Worker>,
     edit: impl FnOnce(&mut Config) -> Result<Vec<&'static Setting>, String>,
@@ -110,16 +116,17 @@ pub(crate) fn change(
     }
     if let Err((name, why)) = tls::on_settings(node, &config, &changed, &names) {
         if let Err((name, why)) = apply(node, changed.settings(), config.settings()) {
-            tracing::error!("{name} cannot be set back: {why}");
+            tracing::error!("{name} cannot be rolled back: {why}");
         }
         return refuse(&name, &why);
     }
     *config = changed;
-    // Published under the lock, so that two changes are seen in their order.
+    // Publish under the lock, so that concurrent changes become visible in order.
     node.publish_settings(&config);
     drop(config);
     if node.live.load().settings.maxmemory > 0 {
-        // A smaller limit holds at once, but first this command gives back what it has needed itself.
+        // Enforce a lower limit promptly, but only after this command has freed its own
+        // allocations.
         tokio::task::spawn_local(eviction::make_room_soon(worker.clone()));
     }
     aof::on_settings(node);
@@ -127,10 +134,10 @@ pub(crate) fn change(
     Ok(())
 }
 
-/// Makes the new settings felt.
+/// Applies the side effects of the new settings.
 ///
 /// # Errors
-/// When one of them cannot be; then everything is as before.
+/// If one fails. All of them are then rolled back.
 fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Refused> {
     for (at, (name, differs, change)) in EFFECTS.iter().enumerate() {
         if !differs(old, new) {
@@ -141,7 +148,7 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Refused
                 EFFECTS[..=at].iter().filter(|(_, differs, _)| differs(old, new))
             {
                 if let Err(error) = change(node, old) {
-                    tracing::error!(error, "{name} cannot be set back");
+                    tracing::error!(error, "{name} cannot be rolled back");
                 }
             }
             return Err((name, why));
@@ -150,18 +157,18 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Refused
     Ok(())
 }
 
-/// Serves the addresses of these settings and no others. The old ones are left first: the new ones may
-/// overlap them.
+/// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
+/// may overlap.
 fn listen_again(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     node.listening.close();
     let listeners = listen::open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
     listen::serve(node, listeners)
 }
 
-/// What the kernel's score was before we changed it.
+/// The process's original `oom_score_adj`.
 static SCORE_BEFORE: AtomicI32 = AtomicI32::new(i32::MIN);
 
-/// Tells the kernel whom to end first when memory runs out.
+/// Sets the process's priority for the kernel's OOM killer.
 pub(crate) fn set_oom_score(settings: &Settings, is_master: bool) -> std::io::Result<()> {
     const PATH: &str = "/proc/self/oom_score_adj";
     let before = SCORE_BEFORE.load(Ordering::Relaxed);

@@ -1,7 +1,7 @@
-//! Settings that all nodes have alike: `SLOTWARD SETTINGS`.
+//! Cluster-wide settings: `SLOTWARD SETTINGS`.
 //!
-//! The sentinels' log has them, like users and functions. A node that was told of them keeps them in a file beside its
-//! data, and has them from the start.
+//! They are stored in the sentinels' log, like users and functions. Each node caches them in its
+//! data directory, so that they apply from startup.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,17 +19,18 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::services::clients::Client;
 
-/// What the nodes share, as far as this one knows, and its version.
+/// Returns the version and contents of the shared settings in this node's topology.
 pub(crate) fn known(node: &Node) -> (u64, SharedSettings) {
     let map = node.slot_map.load();
     let common = map.topology().common(CommonKind::Settings);
     (common.version, SharedSettings::parse(&String::from_utf8_lossy(&common.payload)))
 }
 
-/// Changes what the nodes share, for a client. Returns when this node has it.
+/// Changes the shared settings on behalf of a client. Returns once this node has applied them.
 ///
 /// # Errors
-/// When there are no sentinels, a setting cannot be shared, this node cannot have it, or the sentinels refuse.
+/// If there are no sentinels, a setting cannot be shared or is invalid on this node, or the
+/// sentinels reject the change.
 pub(crate) async fn change(
     node: &Node,
     client: &Client,
@@ -43,7 +44,7 @@ pub(crate) async fn change(
     change_common(node, client.who(), CommonKind::Settings, || {
         let (version, mut shared) = known(node);
         edit(&mut shared)?;
-        // What cannot be here could hardly be elsewhere.
+        // Validate locally: a value that is invalid here is probably invalid everywhere.
         let (_, problems) = node.config.lock().clone().share(&shared);
         match problems.first() {
             Some(problem) => Err(CmdError::Other(problem.to_string().into())),
@@ -53,7 +54,8 @@ pub(crate) async fn change(
     .await
 }
 
-/// After `CONFIG SET` of a secret that the nodes share, shares the new value. The old one would return with a restart.
+/// Propagates a `CONFIG SET` of a shared secret to the cluster. Otherwise a restart would restore
+/// the old value.
 pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)]) {
     for (name, value) in pairs {
         let Some(row) = slotward_config::find(name).filter(|row| row.secret) else { continue };
@@ -74,17 +76,17 @@ pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, 
     }
 }
 
-/// Has the cluster's settings take their place above the node's.
+/// Applies the shared settings, overriding the node's own.
 pub(crate) async fn take_over(node: &Arc<Node>, common: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
         if let Err(error) = slotward_system::replace_private(&path, &common.payload) {
-            tracing::error!(%error, "the cluster's settings cannot be kept for the next start");
+            tracing::error!(%error, "the cluster's settings cannot be saved for the next start");
         }
         put_in_force(&worker, &SharedSettings::parse(&String::from_utf8_lossy(&common.payload)));
         worker.node.settings_version.store(common.version, Ordering::Release);
-        // Nobody waits any more when the process is told to end.
+        // The receiver is dropped at shutdown.
         let _unwanted = sender.send(());
     });
     let _ended = receiver.await;
@@ -93,30 +95,31 @@ pub(crate) async fn take_over(node: &Arc<Node>, common: Common) {
 fn put_in_force(worker: &Rc<Worker>, shared: &SharedSettings) {
     let done = super::change(worker, |config| {
         let (changed, problems) = config.share(shared);
-        problems.iter().for_each(|problem| tracing::error!("a setting of the cluster: {problem}"));
+        problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
         Ok(changed)
     });
     if let Err(error) = done {
-        tracing::error!("the cluster's settings cannot be here: {error}");
+        tracing::error!("cannot apply the shared settings: {error}");
     }
 }
 
-/// Where a node keeps the settings that it was told of.
+/// The path of the cached shared settings.
 fn path(settings: &Settings) -> PathBuf {
     format!("slotward-settings-{}.conf", settings.own_port()).into()
 }
 
-/// The node's own file has its settings: those of sentinels that have released it count no more.
+/// Deletes a released node's cached shared settings, once its configuration file has been
+/// rewritten.
 pub(crate) fn forget_kept(node: &Node) {
     if !control::has_sentinels(node) {
-        // It is missing unless there ever were some.
+        // The file exists only if there have been shared settings.
         let _missing = fs::remove_file(path(&node.live.load().settings));
     }
 }
 
-/// Gives a node that is about to start what it was told of in an earlier run.
+/// Loads the cached shared settings at startup.
 pub(crate) fn recall(config: &mut Config) {
     let Ok(text) = fs::read_to_string(path(config.settings())) else { return };
     let (_, problems) = config.share(&SharedSettings::parse(&text));
-    problems.iter().for_each(|problem| tracing::error!("a setting of the cluster: {problem}"));
+    problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
 }

@@ -1,7 +1,8 @@
-//! Applying with several threads: commands of one slot by one of them, in their order.
+//! Parallel apply: each slot's commands run in order on one thread.
 //!
-//! Commands are collected and dealt out by slot; what follows waits until all are done. Nothing that concerns
-//! the whole keyspace happens meanwhile, so whoever looks at everything finds data and log as of one moment.
+//! Commands are collected and partitioned by slot, and later ones wait until all are done. No
+//! barrier action runs in the meantime, so whole-keyspace operations see data consistent with the
+//! log.
 
 use std::rc::Rc;
 
@@ -17,7 +18,7 @@ use crate::execution::worker::Worker;
 /// Commands for each thread: a fraction of a millisecond.
 const LANE_COMMANDS: usize = 1024;
 
-/// What one thread is to apply.
+/// The commands assigned to one thread.
 #[derive(Default)]
 struct Lane {
     bytes: Vec<u8>,
@@ -41,7 +42,7 @@ impl Lane {
         (db, Args::new(&self.bytes, &self.spans[from..to]))
     }
 
-    /// Applies everything; gives the buffers back, and the first command that failed.
+    /// Applies all commands. Returns the buffers and the first failure.
     async fn apply(mut self, worker: &Rc<Worker>) -> (Lane, Result<(), Unapplied>) {
         let mut applier = Applier::new(worker);
         let mut at = 0;
@@ -49,7 +50,7 @@ impl Lane {
             let group: SmallVec<[Simple<'_>; GROUP]> = (at..self.commands.len().min(at + GROUP))
                 .map(|at| {
                     let (db, argv) = self.command(at);
-                    Simple::of(&worker.node, db, argv).expect("nothing else was taken")
+                    Simple::of(&worker.node, db, argv).expect("only single-key commands are queued")
                 })
                 .collect();
             let done = {
@@ -58,7 +59,7 @@ impl Lane {
             };
             at += done;
             if done < group.len() {
-                // Its slot is held.
+                // Its slot is locked.
                 applier.apply(&[self.command(at)], || ()).await;
                 at += 1;
             }
@@ -70,30 +71,31 @@ impl Lane {
     }
 }
 
-/// All workers of the node, and the one that deals out.
+/// Fans commands out across all workers and the coordinating thread.
 pub(crate) struct ParallelApplier<'w> {
     worker: &'w Rc<Worker>,
-    /// The first is the dealer's own.
+    /// The first lane is the coordinator's.
     lanes: Vec<Lane>,
     taken: usize,
-    /// Whether one of them stores a whole value (`RESTORE`), which may bring the first rule that leads to another slot.
+    /// Whether a queued command stores a whole value (`RESTORE`), which may introduce the first
+    /// cross-slot compaction rule.
     has_restore: bool,
 }
 
 impl<'w> ParallelApplier<'w> {
-    /// A parallel with nothing to do.
+    /// Creates an empty applier.
     pub(crate) fn new(worker: &'w Rc<Worker>) -> ParallelApplier<'w> {
         let lanes = (0..=worker.node.worker_count()).map(|_| Lane::default()).collect();
         ParallelApplier { worker, lanes, taken: 0, has_restore: false }
     }
 
-    /// Whether enough was taken.
+    /// Whether the batch is full.
     pub(crate) fn is_full(&self) -> bool {
         self.taken >= self.lanes.len() * LANE_COMMANDS
     }
 
-    /// Takes what may be applied beside others: a single command about one key. Nothing, while somebody waits
-    /// for a moment without us.
+    /// Queues the unit if it is one single-key command. Starts no new batch while a barrier action
+    /// is pending.
     pub(crate) fn take(&mut self, commands: &[(DbIndex, Args<'_>)]) -> bool {
         let node = &self.worker.node;
         let [(db, argv)] = commands else { return false };
@@ -113,7 +115,7 @@ impl<'w> ParallelApplier<'w> {
         true
     }
 
-    /// Applies what was taken. `after` is called before anybody can look at the whole keyspace.
+    /// Applies the queued commands. `after` is called before any barrier action can run.
     ///
     /// # Errors
     /// A command that failed. All others were applied.
@@ -131,7 +133,7 @@ impl<'w> ParallelApplier<'w> {
         for (at, lane) in self.lanes.iter_mut().enumerate().skip(1) {
             let (lane, (sender, receiver)) = (std::mem::take(lane), oneshot::channel());
             node.spawn_on(at - 1, move |worker| async move {
-                // Who deals out ends with the process, too.
+                // The coordinator is gone only during shutdown.
                 let _ended = sender.send(lane.apply(&worker).await);
             });
             others.push((at, receiver));
@@ -141,7 +143,7 @@ impl<'w> ParallelApplier<'w> {
         for (at, receiver) in others {
             let (lane, its_outcome) = match receiver.await {
                 Ok(applied) => applied,
-                // The process ends: nobody is to see what was done by half.
+                // Shutting down: never expose a partially applied batch.
                 Err(_) => std::future::pending().await,
             };
             self.lanes[at] = lane;

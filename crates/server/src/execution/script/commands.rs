@@ -77,24 +77,24 @@ const fn script(
     row(name, arity, Flags::NOSCRIPT.and(flags), Group::Scripting, since, summary)
 }
 
-/// Rows of the family.
+/// The scripting commands.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     runs("eval", What::Text, false, "2.6.0", "Runs a Lua script.", SCRIPT_ARGS),
+    runs("eval_ro", What::Text, true, "7.0.0", "Runs a Lua script in read-only mode.", SCRIPT_ARGS),
     runs(
-        "eval_ro",
-        What::Text,
-        true,
-        "7.0.0",
-        "Runs a Lua script that may not write.",
-        SCRIPT_ARGS,
+        "evalsha",
+        What::Digest,
+        false,
+        "2.6.0",
+        "Runs a cached Lua script by its SHA1.",
+        SHA_ARGS,
     ),
-    runs("evalsha", What::Digest, false, "2.6.0", "Runs a Lua script by its digest.", SHA_ARGS),
     runs(
         "evalsha_ro",
         What::Digest,
         true,
         "7.0.0",
-        "Runs a Lua script by its digest that may not write.",
+        "Runs a cached Lua script by its SHA1 in read-only mode.",
         SHA_ARGS,
     ),
     runs("fcall", What::Function, false, "7.0.0", "Calls a function.", FUNCTION_ARGS),
@@ -103,15 +103,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         What::Function,
         true,
         "7.0.0",
-        "Calls a function that may not write.",
+        "Calls a function in read-only mode.",
         FUNCTION_ARGS,
     ),
     NodeCommand::container(
-        container("script", Group::Scripting, "2.6.0", "Commands about Lua scripts."),
+        container("script", Group::Scripting, "2.6.0", "Manages Lua scripts."),
         SCRIPT,
     ),
     NodeCommand::container(
-        container("function", Group::Scripting, "7.0.0", "Commands about functions."),
+        container("function", Group::Scripting, "7.0.0", "Manages function libraries."),
         FUNCTION,
     ),
 ];
@@ -122,7 +122,7 @@ const SCRIPT: &[NodeCommand] = &[
             args: &[Arg::string("script")],
             tips: ALL_NODES,
             complexity: "O(N) in the length of the script",
-            ..script("load", 3, Flags::STALE, "2.6.0", "Keeps a script to be run by its digest.")
+            ..script("load", 3, Flags::STALE, "2.6.0", "Caches a script and returns its SHA1.")
         },
         Handler::Immediate(script_load),
     ),
@@ -131,7 +131,7 @@ const SCRIPT: &[NodeCommand] = &[
             args: &[Arg::string("sha1").multiple()],
             tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
             complexity: "O(N) in the number of digests",
-            ..script("exists", -3, Flags::NONE, "2.6.0", "Tells which scripts are known.")
+            ..script("exists", -3, Flags::NONE, "2.6.0", "Checks which scripts are cached.")
         },
         Handler::Immediate(script_exists),
     ),
@@ -141,14 +141,20 @@ const SCRIPT: &[NodeCommand] = &[
             tips: ALL_NODES,
             complexity: "O(N) in the number of scripts",
             history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
-            ..script("flush", -2, Flags::AUDITED, "2.6.0", "Forgets all scripts.")
+            ..script("flush", -2, Flags::AUDITED, "2.6.0", "Clears the script cache.")
         },
         Handler::Immediate(script_flush),
     ),
     NodeCommand::new(
         Command {
             tips: ONE_SUCCEEDS,
-            ..script("kill", 2, Flags::ALLOW_BUSY, "2.6.0", "Ends a script that has not written.")
+            ..script(
+                "kill",
+                2,
+                Flags::ALLOW_BUSY,
+                "2.6.0",
+                "Stops a running script that has not written.",
+            )
         },
         Handler::Immediate(script_kill),
     ),
@@ -163,7 +169,7 @@ const SCRIPT: &[NodeCommand] = &[
                 3,
                 Flags::NONE,
                 "3.2.0",
-                "Has the next script be debugged, step by step.",
+                "Enables or disables the debugger for the next script.",
             )
         },
         Handler::Immediate(super::debug::script_debug),
@@ -171,7 +177,7 @@ const SCRIPT: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             args: &[Arg::string("sha1")],
-            ..script("show", 3, Flags::NONE, "8.0.0", "Gives the text of a script.")
+            ..script("show", 3, Flags::NONE, "8.0.0", "Returns the source of a cached script.")
         },
         Handler::Immediate(script_show),
     ),
@@ -192,7 +198,7 @@ const FUNCTION: &[NodeCommand] = &[
                 -3,
                 Flags::WRITE.and(Flags::DENYOOM),
                 "7.0.0",
-                "Adds a library of functions.",
+                "Loads a function library.",
             )
         },
         Handler::Exclusive(function_load),
@@ -213,15 +219,14 @@ const FUNCTION: &[NodeCommand] = &[
         Command {
             args: &[Arg::string("library-name")],
             tips: ALL_SHARDS,
-            ..script("delete", 3, Flags::WRITE, "7.0.0", "Removes a library of functions.")
-                .audited()
+            ..script("delete", 3, Flags::WRITE, "7.0.0", "Removes a function library.").audited()
         },
         Handler::Exclusive(function_delete),
     ),
     NodeCommand::new(
         Command {
             complexity: "O(N) in the number of functions",
-            ..script("dump", 2, Flags::NONE, "7.0.0", "Gives all libraries in one payload.")
+            ..script("dump", 2, Flags::NONE, "7.0.0", "Serializes all function libraries.")
         },
         Handler::Immediate(function_dump),
     ),
@@ -246,7 +251,7 @@ const FUNCTION: &[NodeCommand] = &[
                 -3,
                 Flags::WRITE.and(Flags::DENYOOM),
                 "7.0.0",
-                "Adds the libraries of a payload.",
+                "Loads libraries from a FUNCTION DUMP payload.",
             )
         },
         Handler::Exclusive(function_restore),
@@ -267,14 +272,26 @@ const FUNCTION: &[NodeCommand] = &[
                 "request_policy:all_shards",
                 "response_policy:special",
             ],
-            ..script("stats", 2, Flags::ALLOW_BUSY, "7.0.0", "Tells which function runs.")
+            ..script(
+                "stats",
+                2,
+                Flags::ALLOW_BUSY,
+                "7.0.0",
+                "Reports the running function and library counts.",
+            )
         },
         Handler::Immediate(function_stats),
     ),
     NodeCommand::new(
         Command {
             tips: ONE_SUCCEEDS,
-            ..script("kill", 2, Flags::ALLOW_BUSY, "7.0.0", "Ends a function that has not written.")
+            ..script(
+                "kill",
+                2,
+                Flags::ALLOW_BUSY,
+                "7.0.0",
+                "Stops a running function that has not written.",
+            )
         },
         Handler::Immediate(function_kill),
     ),
@@ -288,7 +305,7 @@ fn other(text: impl Into<String>) -> CmdError {
     CmdError::Other(text.into().into())
 }
 
-/// Does something with an interpreter that is free.
+/// Runs `work` with an interpreter from the pool.
 fn with_interpreter<R>(
     call: &mut NodeCall<'_>,
     work: impl FnOnce(&mut Interpreter, &mut NodeCall<'_>) -> Result<R, String>,
@@ -364,8 +381,8 @@ fn script_help(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Has these functions take the place of those that they were made of. In a cluster all nodes have
-/// the same: there the client is answered once the sentinels have them.
+/// Installs an updated function set. In a cluster it is shared by all nodes, so the reply waits
+/// until the sentinels commit it.
 fn store(call: &mut NodeCall<'_>, functions: Functions) -> CommandResult {
     if !control::shares_functions(call.node) {
         call.node.scripts.functions.store(Arc::new(functions));
@@ -393,7 +410,7 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         }
         replace = true;
     }
-    // What the master has loaded is loaded here, however long it takes.
+    // A replica applies its master's load without a timeout.
     let limited = call.word.is_master();
     let known = call.node.scripts.functions.load_full();
     if control::shares_functions(call.node)
@@ -401,7 +418,8 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         && let Some(library) = known.libraries.get(name.as_str())
         && library.text == call.argv[last]
     {
-        // Whoever loads a library on every master, as it is done elsewhere, has it on all since the first.
+        // Clients written for Redis load a library on every master. Here the first load reached
+        // all, so repeats succeed.
         call.reply.bulk(library.name.as_bytes());
         return Ok(());
     }
@@ -480,7 +498,8 @@ fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
     let (name, known) = (call.text(2), call.node.scripts.functions.load_full());
     match known.without(&name) {
         Some(functions) => store(call, functions)?,
-        // Whoever deletes a library on every master, as it is done elsewhere, has deleted it on all since the first.
+        // Clients written for Redis delete a library on every master. Here the first delete reached
+        // all, so repeats succeed.
         None if control::shares_functions(call.node) && known.was_deleted(&name) => {}
         None => return Err(CmdError::text("ERR Library not found")),
     }
@@ -528,7 +547,7 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
     let known = call.node.scripts.functions.load();
     let known = if flush { known.emptied() } else { Functions::clone(&known) };
     if control::shares_functions(call.node) && !texts.is_empty() && !flush {
-        // As with FUNCTION LOAD, another master may have been told before.
+        // As with FUNCTION LOAD, the client may already have sent this to another master.
         texts.retain(|text| !known.texts().any(|other| other == text));
         if texts.is_empty() {
             call.reply.ok();

@@ -1,7 +1,7 @@
-//! Copies of keys, which a debugged script reads and changes in place of the data.
+//! A sandbox of copied keys, which a debugged script uses instead of the real data.
 //!
-//! A key is copied when a command first names it. So the script sees each as it was at that moment, and
-//! nobody sees what it does to them.
+//! A key is copied on first access. The script sees its value as of that moment, and its changes
+//! are invisible to other clients.
 
 use std::collections::HashSet;
 
@@ -16,17 +16,17 @@ use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
 use crate::execution::data_command::DataHandler;
 use crate::execution::execute::ExecutionContext;
 
-const ABOUT_ALL: &str = "ERR This command is about more than the keys that it names, of which a debugged \
-                         script has copies: debug it with SCRIPT DEBUG SYNC";
+const ABOUT_ALL: &str = "ERR This command needs more than the keys that it names, but the \
+    debugger works on copies of keys: use SCRIPT DEBUG SYNC";
 
-/// The copies of one script.
+/// The private keyspace of one debugged script.
 pub(super) struct Copies {
     keyspace: Keyspace,
     known: HashSet<(DbIndex, Box<[u8]>)>,
     fieldsets: Fieldsets,
 }
 
-/// Somebody holds the slot of a key that is to be copied.
+/// The slot of a key to be copied is locked.
 struct IsTaken;
 
 struct Parcel {
@@ -58,7 +58,7 @@ impl Copies {
         let data = &context.admission.live.data;
         let (db, start) = (context.conn.db, reply.len());
         let mut indexes = Vec::new();
-        // Arguments that name no keys as they should: the handler will say what is wrong.
+        // Invalid key arguments: the handler reports the error.
         let _ = context.node.commands.registry().keys_of(id, argv, &mut indexes);
         let mut slots = Vec::new();
         for index in indexes {
@@ -95,7 +95,7 @@ impl Copies {
             if !effects.needs_more() {
                 return Ok(outcome);
             }
-            // Which keys it looks for there only its handler knows.
+            // Only the handler knows which keys it needs, so copy whole slots.
             reply.truncate(start);
             for slot in effects.take_needs() {
                 self.copy_slot(context, slot)?;
@@ -142,10 +142,10 @@ impl Copies {
 
     fn insert(&mut self, context: &ExecutionContext<'_>, parcel: &Parcel) {
         let limits = &context.admission.live.data.limits;
-        // It is here already, however long it is.
+        // The value is already in memory, so no size limit applies.
         let any = ReadLimits::NONE;
-        let value = slotward_rdb::restore(&parcel.dump, limits, any)
-            .expect("what was just written can be read");
+        let value =
+            slotward_rdb::restore(&parcel.dump, limits, any).expect("a fresh dump can be restored");
         let key = self.keyspace.key(&parcel.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
         let (db, now, policy) = (context.conn.db, context.admission.now, ExpiryPolicy::Ignore);
@@ -154,7 +154,7 @@ impl Copies {
     }
 }
 
-/// Looks at the data of a slot as they are.
+/// Runs a closure on a slot's live data.
 fn look<R>(
     context: &ExecutionContext<'_>,
     slot: Slot,
@@ -177,7 +177,7 @@ fn lock<'k>(keyspace: &'k Keyspace, slots: &mut Vec<Slot>) -> Locked<'k> {
 }
 
 impl Caller<'_, '_> {
-    /// Runs a command on the copies. False if it is about no data and can run as always.
+    /// Runs a command in the sandbox. Returns `false` if it touches no data and can run normally.
     pub(super) fn run_on_copies(
         &mut self,
         id: CommandId,
@@ -186,7 +186,7 @@ impl Caller<'_, '_> {
         reply: &mut Reply,
     ) -> Result<bool, Stop> {
         let Caller { context, session } = self;
-        let copies = session.copies.as_mut().expect("the caller has looked");
+        let copies = session.copies.as_mut().expect("checked by the caller");
         let start = reply.len();
         let is_about_data = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];
         match info.exec {

@@ -1,8 +1,9 @@
-//! Debugging scripts: `SCRIPT DEBUG`, and the conversation that follows the next `EVAL`.
+//! `SCRIPT DEBUG`, and the debugging session that the next `EVAL` starts.
 //!
-//! The conversation has the connection to itself and ends with it, as Redis's does: what the client sends
-//! are no commands any more. With `YES` the script works on copies of its keys ([`Copies`]), which holds
-//! nobody up; with `SYNC` it is a script like others, which keeps its slots for as long as its client thinks.
+//! As in Redis, the session takes over the connection, treats input as debugger commands, and
+//! closes it at the end. With `YES` the script works on copies of its keys ([`DebugSandbox`]) and
+//! blocks no other client. With `SYNC` it runs normally and holds its slots while waiting for
+//! input.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,37 +28,37 @@ use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::worker::Worker;
 use crate::services::acl::Account;
 
-/// What a client may say at once.
+/// Maximum size of a debugger command.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 const LIMITS: Limits =
     Limits { bulk_bytes_max: INPUT_BYTES_MAX, args_max: 1024, inline_bytes_max: 64 << 10 };
-/// How often it is looked whether the script may still wait for its client.
+/// Interval between checks whether a stopped script must abort.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// How a connection debugs scripts.
+/// A connection's debugging state.
 pub(crate) enum Debug {
-    /// Its next one is to be debugged; whether on copies of the data.
+    /// The next script is to be debugged, optionally in a sandbox.
     Next { on_copies: bool },
-    /// One is.
+    /// A session is in progress.
     Open(Box<Console>),
 }
 
-/// The interpreter of a debugged script, and what that works on if not on the data.
+/// A debugged script's interpreter and optional sandbox.
 type Debugged = (Box<Interpreter>, Option<Box<Copies>>);
 
-/// The conversation about a script.
+/// A debugging session.
 pub(crate) struct Console {
     detached: Rc<DetachedConnection>,
     input: Vec<u8>,
-    /// What the script is about to begin with.
+    /// The interpreter and sandbox, until the script starts.
     debugged: Option<Debugged>,
-    /// When the script last went on.
+    /// The time the script last resumed.
     since: Instant,
-    /// What it has shown since it last stopped, once it is over.
+    /// Debugger output between the last stop and the end of the script.
     last_words: Vec<Vec<u8>>,
 }
 
-/// What is to be debugged, and for whom.
+/// The script to debug, and its client's state.
 struct Order {
     id: CommandId,
     calls: Calls,
@@ -83,7 +84,7 @@ pub(super) fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 impl ExecutionContext<'_> {
-    /// Hands the connection over to a conversation if its client wants to debug this script.
+    /// Hands the connection to a debugging session, if the client requested one.
     pub(super) fn begin_to_debug(
         &mut self,
         id: CommandId,
@@ -106,7 +107,7 @@ impl ExecutionContext<'_> {
         Some(Flow::Next)
     }
 
-    /// An interpreter for a script that begins, if one is free; the copies, if it works on such.
+    /// Takes an interpreter for a new script, if available, along with any debug sandbox.
     pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debugged> {
         match &mut self.conn.debug {
             Some(Debug::Open(console)) => console.debugged.take(),
@@ -114,7 +115,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// A script is over: if it was debugged, its client is still to be shown what it did last.
+    /// Saves the remaining debugger output of a finished script.
     pub(super) fn hear_last_words(&mut self, interpreter: &mut Interpreter) {
         if let Some(Debug::Open(console)) = &mut self.conn.debug
             && interpreter.machine.is_debugged()
@@ -151,14 +152,14 @@ async fn converse(detached: Rc<DetachedConnection>, order: Order) {
     let _gone = detached.stream.write_all(&last).await;
 }
 
-/// Runs the script to its end.
+/// Runs the script to completion.
 async fn run(batch: &mut Batch<'_>, order: &Order) {
     let worker = batch.worker;
     let argv = order.argv.as_args();
     let node = &worker.node;
     let info = *node.commands.info(order.id);
     let mut indexes = Vec::new();
-    // A wrong number of keys: the script will not begin.
+    // With an invalid key count, the script fails to start.
     let _ = node.commands.registry().keys_of(order.id, argv, &mut indexes);
     let mut slots: Vec<_> =
         indexes.iter().map(|index| slotward_types::slot_of(&argv[*index])).collect();
@@ -195,12 +196,13 @@ async fn run(batch: &mut Batch<'_>, order: &Order) {
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
-    let mut running = batch.conn.running.take().expect("it has begun");
+    let mut running = batch.conn.running.take().expect("the script is suspended");
     talk(batch, &mut running).await;
     drop(go_on(batch, running, argv).await);
 }
 
-/// An interpreter that stops at the first line. An error if `script-memory-limit` leaves no room for that.
+/// Creates an interpreter that stops at the first line. Fails if that exceeds
+/// `script-memory-limit`.
 fn debugged(worker: &Worker, order: &Order) -> anyhow::Result<Debugged> {
     let mut interpreter = Interpreter::new(worker);
     let begun = interpreter.machine.debug(&order.argv.as_args()[1]);
@@ -212,13 +214,13 @@ fn debugged(worker: &Worker, order: &Order) -> anyhow::Result<Debugged> {
     Ok((interpreter, copies))
 }
 
-/// A script has stopped: shows its client where, and waits for what that says.
+/// Sends a stopped script's output and waits for the next debugger command.
 pub(super) async fn talk(batch: &mut Batch<'_>, running: &mut Running) {
     let Some(Debug::Open(mut console)) = batch.conn.debug.take() else {
         unreachable!("only debugged scripts stop")
     };
     let log = running.interpreter.machine.take_log();
-    // If that fails, the client is gone, which is found next.
+    // A failure means that the client disconnected, which the next read detects.
     let _gone = console.detached.stream.write_all(&shown(&log)).await;
     let order = loop {
         tokio::select! {
@@ -236,7 +238,7 @@ pub(super) async fn talk(batch: &mut Batch<'_>, running: &mut Running) {
     batch.conn.debug = Some(Debug::Open(console));
 }
 
-/// Has a debugged script stop that has gone on for as long as others may before they count as busy.
+/// Stops a debugged script that has run for `busy-reply-threshold` since it resumed.
 pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut Running, step: Step) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
     if let Some(Debug::Open(console)) = &batch.conn.debug
@@ -249,7 +251,7 @@ pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut Running, step: Step
 }
 
 impl Console {
-    /// What the client says next; `None` if it is gone, or says what is no command.
+    /// The next debugger command; `None` on disconnect or protocol error.
     async fn next_command(&mut self) -> Option<OwnedArgs> {
         loop {
             let mut spans = Vec::new();

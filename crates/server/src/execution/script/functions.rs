@@ -1,7 +1,7 @@
-//! Functions: libraries that the node keeps as texts, and that each interpreter loads when it first needs
-//! them.
+//! Function libraries. The node stores their source, and each interpreter loads them on first use.
 //!
-//! **Invariant:** two libraries share no function; whoever has seen a set of functions sees it whole.
+//! **Invariant:** function names are unique across libraries, and the function set is replaced
+//! atomically.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -23,26 +23,26 @@ use crate::execution::execute::ExecutionContext;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
-/// How long a library may take to register its functions.
+/// Timeout for a library to register its functions.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// Names of deleted libraries that are remembered.
+/// Maximum number of deleted library names to remember.
 const DELETED_MAX: usize = 1000;
 
-/// A map of which a changed copy takes up little: they share all but a few pieces of this size.
+/// A persistent map: a modified copy shares all but a few chunks of this size.
 type SharedMap<K, V> = Map<K, V, 64>;
 
-/// Libraries and their functions, as they are at one moment. Sets that differ by one library share the rest.
+/// An immutable set of libraries and their functions. Versions share unchanged libraries.
 #[derive(Default, Clone)]
 pub(crate) struct Functions {
-    /// How many libraries have been taken out of the sets before this one.
+    /// Cumulative number of libraries removed in earlier versions.
     removals: u64,
-    /// Of which version of the cluster's functions this is made; 0 if the cluster has never had any.
+    /// The cluster's function version this set is based on; 0 if the cluster never had functions.
     pub(super) of_cluster: u64,
     pub(super) libraries: SharedMap<Arc<str>, Arc<Library>>,
     /// By name in lower case.
     by_name: SharedMap<Arc<[u8]>, (Arc<Library>, usize)>,
-    /// Libraries that the cluster had and has no more.
+    /// Libraries deleted from the cluster.
     deleted: Arc<BTreeSet<Arc<str>>>,
 }
 
@@ -62,14 +62,14 @@ pub(super) struct Function {
     pub(super) flags: ScriptFlags,
 }
 
-/// Where a function lies that an interpreter has loaded.
+/// Identifies a function loaded in an interpreter.
 pub(super) struct FunctionPlace {
     pub(super) library: u64,
     pub(super) name: Vec<u8>,
     pub(super) flags: ScriptFlags,
 }
 
-/// Names libraries; never gives a number twice.
+/// Returns a unique library ID.
 fn next_number() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1
@@ -81,18 +81,18 @@ impl Functions {
         Functions::default()
     }
 
-    /// These without their libraries.
+    /// A copy with all libraries removed.
     pub(super) fn emptied(&self) -> Functions {
         let removals = self.removals + self.libraries.len() as u64;
         Functions { of_cluster: self.of_cluster, removals, ..Functions::none() }
     }
 
-    /// Whether the cluster had this library and has it no more.
+    /// Whether this library was deleted from the cluster.
     pub(super) fn was_deleted(&self, name: &str) -> bool {
         self.deleted.contains(name)
     }
 
-    /// These, in the place of `before`.
+    /// Records which libraries were deleted relative to `before`.
     fn after(mut self, before: &Functions) -> Functions {
         let names = before.libraries.into_iter().map(|(name, _)| name);
         let known = before.deleted.iter().chain(names);
@@ -101,28 +101,28 @@ impl Functions {
         self
     }
 
-    /// How many functions there are.
+    /// The number of functions.
     pub(crate) fn count(&self) -> usize {
         self.by_name.len()
     }
 
-    /// How many libraries there are.
+    /// The number of libraries.
     pub(crate) fn libraries(&self) -> usize {
         self.libraries.len()
     }
 
-    /// What a function says of itself.
+    /// A function's declared flags.
     pub(super) fn flags(&self, name: &[u8]) -> Option<ScriptFlags> {
         let (library, index) = self.by_name.get(name.to_ascii_lowercase().as_slice())?;
         Some(library.functions[*index].flags)
     }
 
-    /// The texts of all libraries.
+    /// The source of all libraries.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &[u8]> {
         self.libraries.into_iter().map(|(_, library)| library.text.as_slice())
     }
 
-    /// The same and one more library, which takes the place of one of its name if it may.
+    /// Returns a copy with the library added. `replace` allows overwriting one of the same name.
     pub(super) fn with(&self, library: Library, replace: bool) -> Result<Functions, String> {
         let mut new = self.clone();
         if new.libraries.get(&library.name).is_some() {
@@ -143,7 +143,7 @@ impl Functions {
         Ok(new)
     }
 
-    /// The same and the libraries of a data set or payload.
+    /// Adds the libraries of an RDB or dump payload.
     pub(super) fn with_all(
         mut self,
         interpreter: &mut Interpreter,
@@ -161,7 +161,7 @@ impl Functions {
         Ok(self)
     }
 
-    /// The same without a library. `None` if it is not there.
+    /// Returns a copy without the library, or `None` if it does not exist.
     pub(super) fn without(&self, name: &str) -> Option<Functions> {
         let mut new = self.clone();
         new.remove(name).then_some(new)
@@ -177,7 +177,7 @@ impl Functions {
     }
 }
 
-/// What a library asks for while it is loaded: hardly anything.
+/// The minimal host used while a library is loading.
 struct Loader {
     reply: Reply,
     until: Option<Instant>,
@@ -185,7 +185,7 @@ struct Loader {
 
 impl Host for Loader {
     fn call(&mut self, _: Args<'_>, reply: &mut Reply) -> Called {
-        reply.error("ERR A library calls no commands while it is loaded");
+        reply.error("ERR A library cannot call commands while it is loading");
         Called::Replied
     }
 
@@ -212,7 +212,7 @@ impl Host for Loader {
     }
 }
 
-/// Runs the code of a library; gives the functions that it registers.
+/// Runs a library's code and returns the functions it registers.
 fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedFunction>, String> {
     let until = limited.then(|| Instant::now() + LOAD_TIME_MAX);
     let mut loader = Loader { reply: Reply::default(), until };
@@ -223,7 +223,7 @@ fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedF
         Ending::Replied => Ok(functions),
         Ending::Failed { text, .. } => {
             machine.release_functions(&functions);
-            // The hook knows only of scripts.
+            // The hook's own error message refers to scripts.
             Err(if limited && loader.until.is_some_and(|until| Instant::now() > until) {
                 "ERR FUNCTION LOAD timeout".into()
             } else {
@@ -234,7 +234,7 @@ fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedF
 }
 
 impl Interpreter {
-    /// Makes a library of a text. `limited`: it may not take long.
+    /// Builds a library from source. `limited` applies the load timeout.
     pub(super) fn new_library(&mut self, text: &[u8], limited: bool) -> Result<Library, String> {
         let (name, code_at) = library_name(text).map_err(|text| format!("ERR {text}"))?;
         let loaded = load(&mut self.machine, &text[code_at..], limited)?;
@@ -258,8 +258,8 @@ impl Interpreter {
         Ok(library)
     }
 
-    /// Gives up libraries that are gone, once they are a good part of those that it has loaded: to look at all
-    /// for each that goes would take long where there are many.
+    /// Unloads deleted libraries once they are a significant fraction of those loaded, to amortize
+    /// the scan.
     fn follow(&mut self, functions: &Functions) {
         let gone = functions.removals.abs_diff(self.removals_seen);
         if gone > self.machine.library_count() as u64 / 16 {
@@ -272,7 +272,7 @@ impl Interpreter {
 }
 
 impl ExecutionContext<'_> {
-    /// Finds a function and has its library loaded in the interpreter.
+    /// Finds a function and loads its library into the interpreter.
     pub(super) fn find_function(
         &self,
         interpreter: &mut Interpreter,
@@ -286,7 +286,7 @@ impl ExecutionContext<'_> {
         let (library, index) = found.ok_or("ERR Function not found")?;
         interpreter.follow(&functions);
         if !interpreter.machine.has_library(library.id) {
-            // It did that once; what it does may depend on chance.
+            // Loading succeeded before, but may be nondeterministic.
             let loaded = load(&mut interpreter.machine, &library.text[library.code_at..], false)?;
             interpreter.machine.keep_library(library.id, loaded);
         }
@@ -302,8 +302,8 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// `DEBUG RELOAD`: the libraries of the data set take the place of those that there are, or (`flush` is false) join
-/// them, where `merge` lets them replace others of their names.
+/// `DEBUG RELOAD`: replaces the libraries with the RDB's, or adds those if `flush` is false.
+/// `merge` allows overwriting libraries of the same name.
 pub(crate) fn reload_functions(
     worker: &Worker,
     texts: &[Vec<u8>],
@@ -318,13 +318,13 @@ pub(crate) fn reload_functions(
     Ok(())
 }
 
-/// The node's functions in the form in which a cluster keeps them; none if it has none.
+/// Serializes the node's functions for cluster storage; `None` if there are none.
 pub(crate) fn stored_functions(node: &Node) -> Option<Vec<u8>> {
     let functions = node.scripts.functions.load();
     (functions.libraries() > 0).then(|| dump_functions(functions.texts(), true))
 }
 
-/// Has the cluster's functions take the place of the node's.
+/// Replaces the node's functions with the cluster's.
 pub(crate) async fn take_functions(node: &Arc<Node>, functions: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
@@ -338,7 +338,7 @@ pub(crate) async fn take_functions(node: &Arc<Node>, functions: Common) {
             }
             Err(error) => tracing::error!(%error, "the cluster's functions cannot be read"),
         }
-        // Nobody waits any more when the process is told to end.
+        // The receiver is gone if the process is shutting down.
         let _unwanted = sender.send(());
     });
     let _ended = receiver.await;
@@ -348,7 +348,7 @@ impl Functions {
     /// The libraries of a data set.
     ///
     /// # Errors
-    /// When one of them cannot be loaded: without it, the data set would not be the one that was written.
+    /// If any library fails to load, since the data set would be incomplete.
     pub(crate) fn of_data_set(worker: &Worker, texts: &[Vec<u8>]) -> Result<Functions, String> {
         let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
         let functions = Functions::none().with_all(&mut interpreter, texts, (false, false));
@@ -356,8 +356,8 @@ impl Functions {
         functions
     }
 
-    /// The cluster's libraries. One that cannot be loaded is left out here, and the log says so: the sentinels keep
-    /// all of them.
+    /// Loads the cluster's libraries. One that fails is logged and skipped; the sentinels still
+    /// store it.
     fn of_the_cluster(worker: &Worker, texts: &[Vec<u8>]) -> Functions {
         let mut functions = Functions::none();
         let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");

@@ -1,4 +1,4 @@
-//! What a script asks of the node while it runs.
+//! The host interface through which a running script calls into the node.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,30 +22,30 @@ use crate::platform::barrier::Stay;
 use crate::platform::clock::{self, Ticks};
 use crate::services::tracking::Pending;
 
-/// How long a script runs before others have a turn. To give them one costs a microsecond or two.
+/// A script's time slice. Yielding costs a microsecond or two.
 pub(super) const SLICE_MICROS: f64 = 100.0;
 
-/// How many slices a script may take at once while somebody waits for it to be over.
+/// Number of slices a script may run without yielding while a barrier action is pending.
 const HURRY: u64 = 100;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
 const CROSS_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 
-/// What a script waits for.
+/// The resource a suspended script waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// This slot.
     Slot(Slot),
     /// All slots.
     All,
-    /// To pass the gate alone, though it holds a slot already: not for long.
+    /// The exclusive multi-slot lock. The wait is bounded, since the script already holds a slot.
     Gate,
-    /// A little time.
+    /// A short delay before retrying.
     Moment,
 }
 
-/// What a script keeps from others. It gives up the slots first, and leaves the barrier last.
+/// A script's locks. Drop order matters: slots first, the barrier last.
 pub(crate) struct Held {
     pub(super) locked: Locked<'static>,
     pub(super) gate: Gate,
@@ -53,40 +53,40 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// It needs nothing of the data.
+    /// No locks.
     pub(super) fn nothing() -> Held {
         Held { locked: Locked::new(), gate: Gate::None, stay: None }
     }
 }
 
-/// What a running script holds and has done.
+/// The locks and state of a running script.
 pub(super) struct Session {
     pub(super) held: Held,
     pub(super) need: Option<Need>,
-    /// It has asked for the gate in vain.
+    /// Acquiring the multi-slot lock timed out.
     pub(super) gate_refused: bool,
     pub(super) flags: Option<ScriptFlags>,
     pub(super) read_only: bool,
-    /// Memory was used up when it began.
+    /// `maxmemory` was exceeded when the script started.
     pub(super) is_out_of_memory: bool,
     pub(super) has_written: bool,
-    /// Its effects go to nobody at the moment.
+    /// Propagation is currently disabled.
     pub(super) is_silent: bool,
     pub(super) slice_from: Ticks,
     pub(super) slice_ticks: u64,
     pub(super) ticket: Option<Arc<Ticket>>,
-    /// What has changed so far, while it stands still.
+    /// Pending tracking invalidations, saved while suspended.
     pub(super) pending: Option<Box<Pending>>,
-    /// Its slot is moved by hand, and only these keys are known to be here.
+    /// During a manual slot migration, the keys known to be on this node.
     pub(super) only_keys: Option<Vec<Vec<u8>>>,
-    /// Where keys are among a command's arguments.
+    /// Scratch buffer for key indexes.
     pub(super) indexes: Vec<usize>,
-    /// What it works on in place of the data.
+    /// The debug sandbox, used instead of the real data.
     pub(super) copies: Option<Box<Copies>>,
 }
 
 impl Session {
-    /// A script that begins at this moment.
+    /// Creates the state of a script that starts at `now`.
     pub(super) fn new(held: Held, now: Ticks) -> Session {
         Session {
             held,
@@ -107,19 +107,19 @@ impl Session {
         }
     }
 
-    /// Whether others have a turn now.
+    /// Whether the script should yield.
     #[inline]
     fn is_slice_over(&self, now: Ticks, node: &Node) -> bool {
         let ticks = now.since(self.slice_from);
-        // While an action waits for the moment in which nobody is inside, scripts that are soon over do
-        // not stand still: else there might never be one.
+        // While a barrier action is pending, let short scripts finish without suspending. Otherwise
+        // the action could starve.
         ticks >= self.slice_ticks
             && (ticks >= self.slice_ticks * HURRY
                 || self.ticket.is_some()
                 || !node.barrier.is_wanted())
     }
 
-    /// Whether it has to end now.
+    /// Whether the script must abort.
     pub(super) fn is_doomed(&self, context: &ExecutionContext<'_>) -> bool {
         self.is_killed()
             || context.node.role.load() != context.admission.word
@@ -130,7 +130,7 @@ impl Session {
         self.ticket.as_ref().is_some_and(|ticket| ticket.is_killed())
     }
 
-    /// Lets others see what it holds.
+    /// Publishes the locks that the script holds.
     pub(super) fn show(&self) {
         if let Some(ticket) = &self.ticket {
             let several = !matches!(self.held.gate, Gate::None);
@@ -141,9 +141,9 @@ impl Session {
 
 /// Why a command was not run.
 pub(super) enum Stop {
-    /// It may not be.
+    /// It was rejected.
     Refused(Cow<'static, str>),
-    /// Something has to be waited for first.
+    /// The script must wait first.
     Waits,
 }
 
@@ -153,7 +153,7 @@ impl From<&'static str> for Stop {
     }
 }
 
-/// Answers a script during one turn of its connection.
+/// Handles a script's calls during one turn of its connection.
 pub(super) struct Caller<'a, 't> {
     pub(super) context: &'a mut ExecutionContext<'t>,
     pub(super) session: &'a mut Session,
@@ -204,7 +204,7 @@ impl Host for Caller<'_, '_> {
     }
 
     fn spread(&mut self, to: Spread) {
-        // There is one log, for replicas and files.
+        // Replicas and the AOF share one log.
         self.session.is_silent = !to.replicas;
     }
 
@@ -261,7 +261,7 @@ impl Caller<'_, '_> {
         Ok(())
     }
 
-    /// The tests that a command has to pass.
+    /// Admission checks for a command called from a script.
     #[inline]
     fn admit(&mut self, info: &CommandInfo, argv: Args<'_>) -> Result<(), Stop> {
         let Caller { context, session } = self;
@@ -291,7 +291,7 @@ impl Caller<'_, '_> {
                 return Err(OUT_OF_MEMORY.into());
             }
         }
-        // Commands may take long where instructions do not.
+        // Check the time slice here too: a few Lua instructions can run slow commands.
         if session.is_slice_over(*context.last, context.node) {
             if session.is_killed() {
                 return Err(KILLED.into());
@@ -307,7 +307,7 @@ impl Caller<'_, '_> {
         Ok(())
     }
 
-    /// Makes sure that the slots of a command's keys are held. Gives its key, if it always has one.
+    /// Locks the slots of a command's keys. Returns the key of a single-key command.
     #[inline]
     fn hold_keys<'k>(
         &mut self,
@@ -333,7 +333,7 @@ impl Caller<'_, '_> {
             _ => {
                 let mut indexes = std::mem::take(&mut self.session.indexes);
                 indexes.clear();
-                // Arguments that name no keys as they should: the handler will say what is wrong.
+                // Invalid key arguments: the handler reports the error.
                 let found = node.commands.registry().keys_of(id, argv, &mut indexes).is_ok();
                 let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
                 let held = if found {
@@ -387,8 +387,9 @@ impl Caller<'_, '_> {
         {
             return Err(NOT_LOCAL.into());
         }
-        // A script of a cluster holds one slot without the gate. Outside, who goes beyond its keys has
-        // passed it; should the proof of that have erred, this is the way out.
+        // In a cluster, a script holds one slot without the multi-slot lock. Otherwise a script
+        // that may use undeclared keys already holds it; this is the fallback if that analysis was
+        // wrong.
         let is_second = session.held.locked.slots().next().is_some();
         if (is_second || !is_cluster) && !session.held.gate.is_alone() {
             let may_cross =
@@ -443,7 +444,7 @@ fn names_keys(node: &Node, id: CommandId) -> bool {
     node.commands.registry().command(id).keys.iter().any(|keys| !keys.access.has(Access::NOT_KEY))
 }
 
-/// Writes what a script says to the log.
+/// Writes a script's message to the server log.
 pub(super) fn log(level: u8, text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match level {

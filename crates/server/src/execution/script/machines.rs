@@ -1,4 +1,4 @@
-//! The interpreters of a worker.
+//! A worker's pool of Lua interpreters.
 
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
-/// So many scripts of one worker may stand still at a time; further ones begin later.
+/// Maximum suspended scripts per worker. Further scripts wait to start.
 const MACHINES_MAX: usize = 16;
-/// Texts of `EVAL` that are recognised without computing their digest.
+/// Size of the cache that finds `EVAL` scripts by source, without computing their SHA1.
 const TEXTS: usize = 128;
 
-/// The interpreters of a worker.
+/// A worker's pool of Lua interpreters.
 #[derive(Default)]
 pub(crate) struct Machines {
     #[allow(clippy::vec_box)] // Boxed, so that lending moves a pointer.
@@ -30,17 +30,17 @@ pub(crate) struct Machines {
 /// An interpreter.
 pub(super) struct Interpreter {
     pub(super) machine: Machine,
-    /// How many libraries had been removed when it last gave up those that are gone.
+    /// The library removal count at the last pruning.
     pub(super) removals_seen: u64,
-    /// How often all scripts had been forgotten when it last looked.
+    /// The `SCRIPT FLUSH` count at the last cleanup.
     flushes: u64,
-    /// What it counts as in the node's memory.
+    /// The memory usage last reported to the node.
     memory: usize,
 }
 
 impl Machines {
-    /// An interpreter that is free. `None` if too many are in use, unless the caller holds what those
-    /// may wait for.
+    /// Takes an interpreter. Returns `None` if too many are in use, unless the caller holds locks
+    /// that their scripts may be waiting for.
     pub(super) fn take(&self, worker: &Worker, holds: bool) -> Option<Box<Interpreter>> {
         if self.lent.get() >= MACHINES_MAX && !holds {
             return None;
@@ -56,7 +56,7 @@ impl Machines {
         Some(interpreter)
     }
 
-    /// Gives it back. One that has debugged a script was never lent, and ends.
+    /// Returns an interpreter to the pool. A debugging interpreter is not pooled and is dropped.
     pub(super) fn give_back(&self, node: &Node, mut interpreter: Box<Interpreter>) {
         if interpreter.machine.is_debugged() {
             return;
@@ -69,7 +69,7 @@ impl Machines {
         }
     }
 
-    /// Has the interpreters that nobody uses forget the scripts that are gone.
+    /// Drops removed scripts from idle interpreters.
     pub(crate) fn tidy(&self, node: &Node) {
         for interpreter in self.free.borrow_mut().iter_mut() {
             interpreter.flushes = node.scripts.flushes();
@@ -78,14 +78,14 @@ impl Machines {
         }
     }
 
-    /// Until one is given back, if too many are in use.
+    /// Waits until an interpreter is available.
     pub(super) async fn wait(&self) {
         while self.lent.get() >= MACHINES_MAX {
             self.returned.notified().await;
         }
     }
 
-    /// The script of this text, if it was run here lately.
+    /// Looks up a recently run script by its source.
     pub(super) fn recall<R>(
         &self,
         text: &[u8],
@@ -96,7 +96,7 @@ impl Machines {
         (script.text() == text && !script.is_gone()).then(|| found(script))
     }
 
-    /// Remembers a script by its text.
+    /// Caches a script by its source.
     pub(super) fn remember(&self, script: &Arc<Script>) {
         let mut texts = self.texts.borrow_mut();
         texts.resize(TEXTS, None);
@@ -124,7 +124,7 @@ impl Interpreter {
         })
     }
 
-    /// Tells the node how much memory it uses, if that has changed by much.
+    /// Reports memory usage to the node if it changed significantly.
     fn count_memory(&mut self, node: &Node) {
         const STEP: usize = 16 << 10;
         let used = self.machine.memory_used();

@@ -1,21 +1,22 @@
-//! Scripts and functions: `EVAL`, `FCALL` and their relatives.
+//! Scripts and functions: `EVAL`, `FCALL` and related commands.
 //!
-//! A script runs on the worker that read it, inside the worker barrier and under the locks of its slots,
-//! like any command. Its worker has interpreters of its own ([`Machines`]); texts are the node's
-//! ([`Scripts`]) and are compiled in an interpreter when it first needs them.
+//! Like any command, a script runs on the worker that read it, inside the worker barrier and under
+//! its slot locks. Each worker has its own interpreters ([`InterpreterPool`]). Sources are shared
+//! by the node ([`Scripts`]) and compiled per interpreter on first use.
 //!
-//! One that takes long stands still now and then ([`Running`]), so that its worker serves others; it keeps
-//! its slots, stays inside the barrier by a seat of its own, and its clients' view of time stands still.
-//! If it computes rather than calls commands, it gets a thread of its own ([`thread`]).
-//! What it holds up for longer than `busy-reply-threshold` is answered `BUSY`.
+//! A long script is suspended periodically ([`RunningScript`]) so that its worker can serve other
+//! clients. It keeps its slots, stays inside the barrier with its own flag, and sees a frozen
+//! clock. A CPU-bound script moves to a dedicated [`thread`]. After `busy-reply-threshold`,
+//! commands that it blocks get `BUSY`.
 //!
-//! Which slots it needs: if its text can touch only the keys that it declares, exactly theirs. Else, outside
-//! a cluster, it passes [`Barrier::several`] exclusively and takes slots as it comes to them: whoever holds
-//! a single slot waits for nobody, so it may wait. In a cluster its keys lie in one slot; one that goes
-//! further all the same has to get that gate without waiting, for it holds a slot already.
+//! Locking: a script that provably touches only its declared keys locks exactly their slots.
+//! Otherwise, in standalone mode, it takes [`Barrier::several`] exclusively and locks slots on
+//! demand. That cannot deadlock, since holders of a single slot never wait. In a cluster its keys
+//! share one slot; to reach another it may only try the multi-slot lock, because it already holds a
+//! slot.
 //!
-//! **Invariants:** a script's effects enter the log as one piece, under all its locks; whatever ends its
-//! connection, a script that has begun runs to its end.
+//! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
+//! started script runs to completion even if its connection closes.
 //!
 //! [`Barrier::several`]: crate::platform::barrier::Barrier::several
 
@@ -40,19 +41,19 @@ pub(crate) use replay::{is_script, keep_texts, replay};
 pub(crate) use running::Running;
 pub(crate) use start::{Before, flags_of, hold, locked, or_busy, run_parked, run_queued};
 
-/// Which script a command runs.
+/// The kind of script invocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Calls {
     what: What,
-    /// It may change nothing.
+    /// Writes are not allowed.
     read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum What {
-    /// The one that comes with it.
+    /// Source passed as an argument.
     Text,
-    /// The one of this digest.
+    /// A cached script, by SHA1.
     Digest,
     /// A function.
     Function,

@@ -1,4 +1,4 @@
-//! What a node knows of scripts: their texts, its functions, and those that run for long.
+//! The node's script cache, functions and long-running scripts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::functions::Functions;
 
-/// Scripts that only `EVAL` brought beyond this number are forgotten, the longest unused first.
+/// Maximum number of scripts cached by `EVAL` alone. Eviction is LRU.
 const EVALUATED_MAX: usize = 500;
 
 pub(crate) const BUSY_SCRIPT: &str =
@@ -32,14 +32,14 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
 pub(crate) struct Scripts {
     known: RwLock<Known>,
     evicted: AtomicU64,
-    /// How often all scripts were forgotten.
+    /// Number of times the script cache was flushed.
     flushes: AtomicU64,
-    /// Scripts may run commands that are not for them (`DEBUG`, for tests).
+    /// Lets scripts run `NOSCRIPT` commands (set by `DEBUG`, for tests).
     pub(crate) allows_all: AtomicBool,
-    /// The functions. Changed by commands of which one runs at a time.
+    /// The functions. Commands that change them run one at a time.
     pub(crate) functions: ArcSwap<Functions>,
     running: Mutex<Vec<Arc<Ticket>>>,
-    /// How many of them are beyond the threshold.
+    /// Number of running scripts past `busy-reply-threshold`.
     busy: AtomicUsize,
     changed: Notify,
     /// Memory of all interpreters.
@@ -48,9 +48,9 @@ pub(crate) struct Scripts {
 
 #[derive(Default)]
 struct Known {
-    /// Those that `SCRIPT LOAD` brought.
+    /// Scripts added by `SCRIPT LOAD`.
     loaded: BTreeMap<Sha, Arc<Script>>,
-    /// Those that only `EVAL` brought: [`EVALUATED_MAX`] at most.
+    /// Scripts added only by `EVAL`: at most [`EVALUATED_MAX`].
     evaluated: BTreeMap<Sha, Arc<Script>>,
     bytes: usize,
 }
@@ -62,22 +62,22 @@ impl Known {
 }
 
 impl Scripts {
-    /// The functions are this version of the cluster's; 0 if the cluster has never had any.
+    /// The installed version of the cluster's functions; 0 if the cluster never had any.
     pub(crate) fn cluster_version(&self) -> u64 {
         self.functions.load().of_cluster
     }
 
-    /// Takes over those of a data set, unless the cluster says which there are.
+    /// Installs functions loaded from an RDB, unless the cluster manages them.
     pub(crate) fn take_loaded(&self, functions: Arc<Functions>) {
         self.functions.rcu(|known| if known.of_cluster == 0 { &functions } else { known }.clone());
     }
 
-    /// The script of this digest.
+    /// Looks up a script by SHA1.
     pub(crate) fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
         self.known.read().get(sha).cloned()
     }
 
-    /// Keeps a script that compiles: for good, or while it is among those used last.
+    /// Caches a valid script, either permanently or subject to LRU eviction.
     pub(crate) fn keep(&self, script: &Arc<Script>, for_good: bool) {
         let mut known = self.known.write();
         let sha = *script.sha();
@@ -102,27 +102,27 @@ impl Scripts {
 
     fn forget_oldest(&self, known: &mut Known) {
         let oldest = known.evaluated.values().min_by_key(|script| script.last_use());
-        let sha = *oldest.expect("there are some").sha();
+        let sha = *oldest.expect("the cache is not empty").sha();
         let script = known.evaluated.remove(&sha).expect("it was found");
         script.forget();
         known.bytes -= script.text().len();
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Forgets all scripts.
+    /// Clears the script cache.
     pub(crate) fn flush(&self) {
         let known = std::mem::take(&mut *self.known.write());
         known.loaded.values().chain(known.evaluated.values()).for_each(|script| script.forget());
         self.flushes.fetch_add(1, Ordering::Release);
     }
 
-    /// How often all scripts were forgotten.
+    /// Number of times the script cache was flushed.
     #[inline]
     pub(super) fn flushes(&self) -> u64 {
         self.flushes.load(Ordering::Acquire)
     }
 
-    /// How many scripts there are, their bytes, and how many had to go.
+    /// Returns the number of cached scripts, their size in bytes, and the eviction count.
     pub(crate) fn counts(&self) -> (usize, usize, u64) {
         let known = self.known.read();
         (
@@ -132,12 +132,12 @@ impl Scripts {
         )
     }
 
-    /// Lists a script that runs for long.
+    /// Registers a long-running script.
     pub(super) fn enter(&self, ticket: Arc<Ticket>) {
         self.running.lock().push(ticket);
     }
 
-    /// It has ended.
+    /// Unregisters a finished script.
     pub(super) fn leave(&self, ticket: &Arc<Ticket>) {
         self.running.lock().retain(|other| !Arc::ptr_eq(other, ticket));
         if ticket.busy.load(Ordering::Relaxed) {
@@ -145,7 +145,7 @@ impl Scripts {
         }
     }
 
-    /// It is beyond the threshold: who waits for what it holds is told so.
+    /// Marks a script as past the threshold. Commands waiting for its locks get `BUSY`.
     pub(super) fn on_busy(&self, ticket: &Ticket) {
         if !ticket.busy.swap(true, Ordering::Relaxed) {
             self.busy.fetch_add(1, Ordering::Relaxed);
@@ -158,7 +158,7 @@ impl Scripts {
         self.changed.notify_waiters();
     }
 
-    /// What those are told who have to wait for a script beyond the threshold, if there is one.
+    /// The `BUSY` error, if any script is past the threshold.
     #[inline]
     pub(crate) fn busy(&self) -> Option<&'static str> {
         if self.busy.load(Ordering::Relaxed) == 0 {
@@ -168,8 +168,8 @@ impl Scripts {
         running.iter().find(|ticket| ticket.is_busy()).map(|ticket| ticket.refusal())
     }
 
-    /// What a command is told that waits for these slots (`None`: for all) while a script beyond the
-    /// threshold holds one of them. Does not return if none does.
+    /// Resolves to the `BUSY` error once a script past the threshold holds one of these slots
+    /// (`None` means all). Otherwise stays pending.
     pub(crate) async fn refusal(&self, slots: Option<&[Slot]>, flags: Flags) -> &'static str {
         if flags.has(Flags::ALLOW_BUSY) {
             std::future::pending::<()>().await;
@@ -186,7 +186,7 @@ impl Scripts {
         }
     }
 
-    /// Ends the script (or the function) that has run longest and has not written.
+    /// Kills the longest-running script or function that has not written.
     ///
     /// # Errors
     /// When there is none.
@@ -210,7 +210,7 @@ impl Scripts {
     }
 }
 
-/// A script that runs for long, as others see it.
+/// Shared state of a long-running script.
 pub(crate) struct Ticket {
     /// Its digest, or the function's name.
     pub(super) name: String,
@@ -228,11 +228,11 @@ pub(crate) struct Ticket {
 const WRITTEN: u8 = 1;
 const KILLED: u8 = 2;
 
-/// What a script keeps others from.
+/// The locks a script holds.
 #[derive(Default)]
 pub(super) struct Holds {
     pub(super) slots: Vec<Slot>,
-    /// Operations on several slots.
+    /// Whether it holds the multi-slot lock.
     pub(super) several: bool,
 }
 
@@ -254,7 +254,7 @@ impl Ticket {
         self.fate.compare_exchange(0, fate, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// It is about to write for the first time. False if it was killed before.
+    /// Call before the first write. Returns `false` if the script was already killed.
     pub(super) fn may_write(&self) -> bool {
         self.decide(WRITTEN) || !self.is_killed()
     }
@@ -263,7 +263,7 @@ impl Ticket {
         self.fate.load(Ordering::Acquire) == KILLED
     }
 
-    /// Until somebody kills it.
+    /// Completes when the script is killed.
     pub(super) async fn killed(&self) {
         while !self.is_killed() {
             self.woken.notified().await;
@@ -283,7 +283,7 @@ impl Ticket {
         if self.is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
     }
 
-    /// Whether it is beyond the threshold.
+    /// Whether it is past `busy-reply-threshold`.
     pub(super) fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
@@ -293,7 +293,7 @@ impl Ticket {
     }
 }
 
-/// Where a command has its keys, for the proof that a script keeps to its own.
+/// A command's key positions, for the analysis that a script uses only declared keys.
 pub(super) fn key_places(registry: &Registry, name: &[u8]) -> Option<KeyPlaces> {
     let id = registry.by_name(name)?;
     let flags = registry.flags(id);
@@ -301,7 +301,7 @@ pub(super) fn key_places(registry: &Registry, name: &[u8]) -> Option<KeyPlaces> 
         return None;
     }
     match registry.key_shape(id) {
-        // What is about the whole keyspace needs more than the slots of keys.
+        // Whole-keyspace commands need more than the declared keys' slots.
         KeyShape::None if flags.is_of_data() => None,
         KeyShape::None => Some(KeyPlaces::None),
         KeyShape::One(at) => {

@@ -1,4 +1,4 @@
-//! Scripts in the log of an old Redis, which wrote what was asked instead of what was done.
+//! Replays scripts logged by old Redis versions, which replicated scripts instead of their effects.
 
 use std::rc::Rc;
 use std::task::Waker;
@@ -26,7 +26,7 @@ pub(crate) fn is_script(node: &Node, argv: Args<'_>) -> bool {
     }
 }
 
-/// Keeps the scripts that the data set of an old Redis brings.
+/// Caches the scripts in an old Redis RDB.
 pub(crate) fn keep_texts(worker: &Worker, texts: &[Vec<u8>]) {
     if texts.is_empty() {
         return;
@@ -35,15 +35,15 @@ pub(crate) fn keep_texts(worker: &Worker, texts: &[Vec<u8>]) {
     for text in texts {
         let kept = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
         if let Err(error) = kept {
-            // If it is needed, its call fails and says so.
-            tracing::warn!("a script of the data set cannot be kept: {error}");
+            // Any later call to it fails with its own error.
+            tracing::warn!("cannot cache a script from the RDB: {error}");
         }
     }
     worker.machines.give_back(&worker.node, interpreter);
 }
 
-/// Runs a script again. What it does is not recorded. It fails as it did when it was run first. `after` is called
-/// before what it changed is let go.
+/// Replays a script without propagating its effects. Script errors are tolerated, since the
+/// original run had them too. `after` is called before its locks are released.
 ///
 /// # Errors
 /// When the script is not known here.
@@ -59,7 +59,7 @@ pub(crate) async fn replay(
     let account = Some(node.acl.node());
     let mut conn = Conn::new(Client::of_the_master(), account, Waker::noop().clone());
     (conn.db, conn.propagated) = (db, Some(Vec::new()));
-    // Its text was in a part of the log that this node does not have.
+    // Its source was in a part of the log that this node does not have.
     let is_missing = is_missing(&node, calls, argv);
     let mut lent = worker.lend();
     let mut batch = Batch::new(worker, &mut conn, &mut lent, Admission::of_log(&node));
@@ -75,7 +75,7 @@ pub(crate) async fn replay(
         if is_missing {
             outcome = Err(Unapplied::midway(&node, argv, text));
         } else {
-            tracing::warn!("a script in the log fails: {text}");
+            tracing::warn!("a script in the log failed: {text}");
         }
     }
     lent.reply.truncate(0);

@@ -1,4 +1,4 @@
-//! A script that has begun: how it goes on when it stood still, and what is done when it is over.
+//! Suspending, resuming and finishing a running script.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,24 +22,24 @@ use crate::execution::locking::Gate;
 use crate::platform::clock::Ticks;
 use crate::services::tracking;
 
-/// How long a script that holds a slot tries to pass the gate of several. Somebody who has passed it may
-/// be waiting for that slot.
+/// Attempts to take the multi-slot lock while holding a slot. Bounded, because its holder may be
+/// waiting for that slot.
 const GATE_TRIES: u32 = 20;
 
-/// A script that has begun.
+/// A script in progress.
 pub(crate) struct Running {
     pub(super) interpreter: Box<Interpreter>,
     pub(super) session: Session,
     pub(super) id: CommandId,
     pub(super) is_function: bool,
-    /// What its connection was before.
+    /// The connection state to restore.
     pub(super) kept: Kept,
     pub(super) started: Ticks,
-    /// Where its reply begins.
+    /// Start index of its reply.
     pub(super) start: usize,
 }
 
-/// What a script changes of its connection for as long as it runs.
+/// Connection state that a script overrides while it runs.
 pub(super) struct Kept {
     db: DbIndex,
     replies: Replies,
@@ -62,7 +62,7 @@ impl Kept {
 }
 
 impl Running {
-    /// Goes on until it is over or stands still again.
+    /// Runs until the script finishes or is suspended again.
     fn resume(&mut self, context: &mut ExecutionContext<'_>) -> Step {
         self.session.slice_from = Ticks::now();
         *context.last = self.session.slice_from;
@@ -75,7 +75,7 @@ impl Running {
         step
     }
 
-    /// It stands still for the first time: from now on others can see it.
+    /// Registers the script as long-running, on its first suspension.
     pub(super) fn enter(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> Running {
         if self.session.copies.is_none() {
             self.session.held.stay.get_or_insert_with(|| context.node.barrier.stay());
@@ -95,8 +95,8 @@ impl Running {
 }
 
 impl ExecutionContext<'_> {
-    /// A script is over: its effects are appended, its client is answered, those who waited for its keys
-    /// are served; then it gives up what it holds.
+    /// Finishes a script: appends its effects, replies, and serves clients blocked on its keys.
+    /// Returns its locks.
     pub(super) fn end_script(&mut self, running: Running, argv: Args<'_>) -> Held {
         let Running { mut interpreter, mut session, id, kept, started, start, .. } = running;
         let ending = interpreter.machine.ending();
@@ -135,7 +135,7 @@ impl ExecutionContext<'_> {
     }
 
     fn append_script(&mut self, session: &Session) {
-        let propagated = self.conn.propagated.take().expect("it was there from the beginning");
+        let propagated = self.conn.propagated.take().expect("set when the script started");
         if propagated.is_empty() {
             return;
         }
@@ -147,7 +147,7 @@ impl ExecutionContext<'_> {
         self.conn.last_write = self.node.replication.append(only, &commands);
     }
 
-    /// Errors of commands have been counted when they came.
+    /// Reports a script's failure. Errors raised by commands were already counted.
     fn fail_script(
         &mut self,
         id: CommandId,
@@ -165,7 +165,7 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// Lets a script go on that stands still, until it is over.
+/// Drives a suspended script to completion.
 pub(crate) async fn go_on(
     batch: &mut Batch<'_>,
     mut running: Box<Running>,
@@ -194,14 +194,14 @@ pub(crate) async fn go_on(
             Step::Stopped => debug::talk(batch, &mut running).await,
             _ => debug::interrupt(batch, &mut running, step),
         }
-        let ticket = running.session.ticket.as_ref().expect("it stands still");
+        let ticket = running.session.ticket.as_ref().expect("a suspended script is registered");
         if step == Step::Paused && thread.is_none() && ticket.running_for() >= AT_HOME {
             thread = Thread::new(ticket.clone());
         }
     }
 }
 
-/// Whom a script has held up for too long is told so from now on.
+/// Marks the script as busy once it exceeds `busy-reply-threshold`.
 pub(super) fn note_busy(batch: &Batch<'_>, ticket: &Arc<Ticket>) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
     if !threshold.is_zero() && ticket.running_for() >= threshold {
@@ -209,11 +209,11 @@ pub(super) fn note_busy(batch: &Batch<'_>, ticket: &Arc<Ticket>) {
     }
 }
 
-/// Waits for what the script needs, or lets others have a turn.
+/// Waits for the resource that the script needs, or yields.
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     let worker = batch.worker;
     let node = &worker.node;
-    let ticket = session.ticket.clone().expect("it stands still");
+    let ticket = session.ticket.clone().expect("a suspended script is registered");
     note_busy(batch, &ticket);
     match session.need.take() {
         None => tokio::task::yield_now().await,
@@ -222,7 +222,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
             tokio::select! {
                 biased;
                 (_inside, guard) = worker.lock(slot) => session.held.locked.insert_free(guard),
-                // It is tried again, and refused.
+                // The command is retried, and then rejected.
                 () = ticket.killed() => {}
             }
         }

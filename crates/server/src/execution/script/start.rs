@@ -1,4 +1,4 @@
-//! How a script begins: which one it is, whether it may, what it has to hold.
+//! Starting a script: lookup, admission and locking.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -42,21 +42,21 @@ enum Which {
     Function(FunctionPlace),
 }
 
-/// What a script has to wait for before it begins.
+/// The reason a script is parked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Before {
     /// An interpreter.
     Machine,
     /// The slots of its keys.
     Keys,
-    /// To pass the gate of several slots alone.
+    /// The exclusive multi-slot lock.
     Gate,
-    /// It has begun, and stands still.
+    /// The script has started and is suspended.
     Begun,
 }
 
 impl ExecutionContext<'_> {
-    /// Runs a script as far as that is possible at once. `held` is what was waited for.
+    /// Runs a script as far as possible without waiting. `held` has any locks already acquired.
     pub(crate) fn begin_script(
         &mut self,
         (id, info, calls): (CommandId, &CommandInfo, Calls),
@@ -90,7 +90,7 @@ impl ExecutionContext<'_> {
             if held.is_none() {
                 *held = Some(self.hold(keys, &callee)?);
             }
-            // A transaction has looked for itself.
+            // A transaction has already done these checks.
             if !in_transaction {
                 if self.admission.is_outdated(self.node) {
                     return Err(Flow::Outdated);
@@ -100,7 +100,7 @@ impl ExecutionContext<'_> {
             }
             Ok(is_out_of_memory)
         });
-        // Refused for what it says of itself, it was looked at all the same.
+        // A script rejected because of its declared flags is still shown to monitors.
         let is_refused = matches!(begun, Err(Flow::Next)) && callee.flags.is_some();
         if begun.is_ok() || is_refused {
             self.show_script(id, argv);
@@ -127,7 +127,7 @@ impl ExecutionContext<'_> {
         Flow::Wait(Wait::Script(Before::Begun))
     }
 
-    /// Shows a script to those who monitor the node, before the commands that it runs.
+    /// Sends the script to `MONITOR` clients, ahead of the commands it runs.
     fn show_script(&mut self, id: CommandId, argv: Args<'_>) {
         if self.node.observe.has_watchers() {
             self.show(id, argv);
@@ -148,7 +148,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Lets a script run until it is over or stands still.
+    /// Runs a script until it finishes or is suspended.
     #[inline]
     fn start(
         &mut self,
@@ -178,7 +178,7 @@ impl ExecutionContext<'_> {
         (Running { interpreter, session, id, is_function, kept, started, start }, step)
     }
 
-    /// Whether a script may run now; whether memory is used up.
+    /// Checks that the script may run now. Returns whether `maxmemory` is exceeded.
     fn may_begin(
         &mut self,
         id: CommandId,
@@ -206,7 +206,7 @@ impl ExecutionContext<'_> {
             _ => None,
         };
         if let Some(refusal) = refusal {
-            // The shard changes its master: who runs the script is known shortly.
+            // A handover is in progress: wait until the new master is known.
             let is_held = self.node.pause.held() != Paused::Nothing;
             if is_held && self.conn.propagated.is_none() {
                 return Err(Flow::Wait(Wait::Pause(true)));
@@ -219,13 +219,13 @@ impl ExecutionContext<'_> {
             return Err(self.reject(id, refusal));
         }
         match Self::waits(self.node.pause.of_data(), flags) {
-            // A transaction has waited as a whole.
+            // A transaction has already waited out the pause.
             Some(wait) if self.conn.propagated.is_none() => Err(Flow::Wait(wait)),
             _ => Ok(is_out_of_memory),
         }
     }
 
-    /// Takes what the script needs, if nobody holds it.
+    /// Tries to take the script's locks without waiting.
     fn hold(&self, keys: &[Slot], callee: &Callee) -> Result<Held, Flow> {
         let wait = |what| Flow::Wait(Wait::Script(what));
         if !callee.keeps_to_keys && !self.admission.live.settings.cluster_enabled {
@@ -236,7 +236,7 @@ impl ExecutionContext<'_> {
         Ok(Held { locked, gate, stay: None })
     }
 
-    /// Finds the script that a command runs, and has it compiled in the interpreter.
+    /// Finds the command's script and compiles it in the interpreter.
     fn find_script(
         &mut self,
         interpreter: &mut Interpreter,
@@ -274,7 +274,7 @@ impl ExecutionContext<'_> {
 
     fn callee(&self, interpreter: &Interpreter, sha: &Sha) -> Callee {
         let script = interpreter.machine.compiled(sha).expect("it was compiled");
-        // Looked at first: others may be running it too.
+        // Read before writing, to avoid contention with other workers running it.
         let seconds = self.admission.now.0 as u64 / 1000;
         if script.last_use() != seconds {
             script.note_use(seconds);
@@ -284,7 +284,7 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// The script of this text, which is kept if it compiles: for good, or while it is used.
+/// Compiles a script and caches it, either permanently or subject to LRU eviction.
 pub(super) fn add_script(
     node: &Node,
     interpreter: &mut Interpreter,
@@ -326,11 +326,10 @@ fn split_args(calls: Calls, argv: Args<'_>) -> Result<(Args<'_>, Args<'_>), Stri
     Ok((rest.to(count), rest.from(count)))
 }
 
-/// What a script does, as far as that decides whether it may run: what it says, or else what its command
-/// does.
+/// The flags used for admission: from the script's declared flags, or else its command's.
 fn effective_flags(command: Flags, said: Option<ScriptFlags>) -> Flags {
     let Some(said) = said else {
-        // Whether it may write is asked when it does.
+        // Write permission is checked at the first write.
         return command.without(Flags::STALE);
     };
     let mut flags = if said.has(ScriptFlags::NO_WRITES) { Flags::READ } else { Flags::WRITE };
@@ -343,7 +342,7 @@ fn effective_flags(command: Flags, said: Option<ScriptFlags>) -> Flags {
     flags
 }
 
-/// What a script does by what it says of itself; what its command does, if it says nothing.
+/// Looks up a script's declared flags, falling back to its command's.
 pub(crate) fn flags_of(node: &Node, calls: Calls, argv: Args<'_>, command: Flags) -> Flags {
     let scripts = &node.scripts;
     let said = match calls.what {
@@ -363,7 +362,8 @@ pub(super) fn is_missing(node: &Node, calls: Calls, argv: Args<'_>) -> bool {
     calls.what == What::Digest && known().is_none()
 }
 
-/// Waits for slots, and for the gate of several if they are or if `alone`.
+/// Locks slots. Also takes the multi-slot lock if there are several, or exclusively if `exclusive`
+/// is set.
 pub(crate) async fn hold<'w>(
     worker: &'w Worker,
     slots: &[Slot],
@@ -378,8 +378,7 @@ pub(crate) async fn hold<'w>(
     (inside, Held { locked, gate, stay: None })
 }
 
-/// Waits for something, or for a script beyond the threshold to be found that holds it up: then gives what
-/// the command is told.
+/// Awaits `wait`, or returns the `BUSY` error if a script past the threshold blocks it.
 pub(crate) async fn or_busy<T>(
     node: &Node,
     slots: Option<&[Slot]>,
@@ -395,10 +394,10 @@ pub(crate) async fn or_busy<T>(
 
 /// The slots that are held.
 pub(crate) fn locked(held: &mut Option<Held>) -> &mut Locked<'static> {
-    &mut held.as_mut().expect("a script gives back what it got").locked
+    &mut held.as_mut().expect("a script returns its locks").locked
 }
 
-/// Runs a script of a transaction, with what that holds.
+/// Runs a script inside a transaction, using the transaction's locks.
 pub(crate) async fn run_queued(
     batch: &mut Batch<'_>,
     id: CommandId,
@@ -414,14 +413,15 @@ pub(crate) async fn run_queued(
             matches!(wait, Wait::Script(Before::Begun)),
             "a transaction has waited for {wait:?}"
         );
-        // From now on it is inside by a seat of its own.
+        // The script now stays inside the barrier with its own flag.
         *inside = None;
-        let running = batch.conn.running.take().expect("it has begun");
+        let running = batch.conn.running.take().expect("the script is suspended");
         *held = Some(go_on(batch, running, argv).await);
     }
 }
 
-/// Waits for what a script needs and lets it run to its end. False if it is to be tried once more.
+/// Waits for a script's requirements and runs it to completion. Returns `false` if it must be
+/// retried.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
     prepared: &Prepared,
@@ -439,7 +439,7 @@ pub(crate) async fn run_parked(
     }
     if before != Before::Begun {
         let keys = slots_of(prepared, slots);
-        // Who passes the gate alone takes slots as it comes to them.
+        // With the exclusive multi-slot lock, slots are locked on demand.
         let alone = before == Before::Gate;
         let waits_for = if alone { None } else { Some(keys) };
         let held = hold(worker, if alone { &[] } else { keys }, alone);
@@ -459,7 +459,7 @@ pub(crate) async fn run_parked(
             _ => return Ok(false),
         }
     }
-    let running = batch.conn.running.take().expect("it has begun");
+    let running = batch.conn.running.take().expect("the script is suspended");
     drop(go_on(batch, running, argv).await);
     batch.renew()?;
     Ok(true)

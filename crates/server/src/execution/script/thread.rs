@@ -1,7 +1,7 @@
-//! Scripts that compute for long do so in a thread of their own, so that their worker serves others at once.
+//! Offloads CPU-bound scripts to a dedicated thread, so that their worker stays responsive.
 //!
-//! What a script asks of the node is answered in its worker: it comes back for every command. One that
-//! does little between commands is sent away less than it is at home, so this costs it nothing that matters.
+//! Host calls still run on the worker: the script moves back for every command. A script that
+//! computes little between commands mostly stays on the worker, so the overhead is negligible.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
@@ -14,9 +14,9 @@ use super::machines::Interpreter;
 use super::registry::Ticket;
 use crate::platform::threads::stand_back;
 
-/// After so long a script gets its thread.
+/// Run time after which a script gets its own thread.
 pub(super) const AT_HOME: Duration = Duration::from_millis(2);
-/// So often its worker looks what has become of it.
+/// Maximum time on the thread before the worker checks on the script.
 const AWAY: Duration = Duration::from_millis(10);
 
 /// The thread of a script.
@@ -26,7 +26,8 @@ pub(super) struct Thread {
 }
 
 impl Thread {
-    /// One that lasts as long as this. `None` if the system has none to give: the script stays at home.
+    /// Spawns a thread that exits when this is dropped. Returns `None` on failure; the script then
+    /// stays on its worker.
     pub(super) fn new(ticket: Arc<Ticket>) -> Option<Thread> {
         let (there, sent) = channel::<Box<Interpreter>>();
         let (returned, back) = unbounded_channel();
@@ -45,9 +46,9 @@ impl Thread {
         spawned.is_ok().then_some(Thread { there, back })
     }
 
-    /// Lets the script go on there, until it needs its host or somebody should look after it.
+    /// Resumes the script on the thread until it needs the host, is killed, or its time slice ends.
     pub(super) async fn run(&mut self, interpreter: Box<Interpreter>) -> (Box<Interpreter>, Step) {
-        self.there.send(interpreter).expect("the thread waits for it");
-        self.back.recv().await.expect("the thread gives it back")
+        self.there.send(interpreter).expect("the script thread is running");
+        self.back.recv().await.expect("the script thread returns the interpreter")
     }
 }

@@ -1,4 +1,4 @@
-//! The commands about the log on disk.
+//! AOF commands.
 
 use std::sync::atomic::Ordering;
 
@@ -19,7 +19,7 @@ pub(crate) fn bgrewriteaof(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `DEBUG LOADAOF`: the data set is dropped and comes back from disk.
+/// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
 pub(crate) async fn debug_load(call: &mut NodeCall<'_>) -> CommandResult {
     load_again(call.node).await.map_err(|error| {
         CmdError::Other(format!("ERR Error trying to load the AOF files: {error:#}").into())
@@ -28,7 +28,7 @@ pub(crate) async fn debug_load(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `DEBUG AOF-FLUSH-SLEEP`: the writer sleeps so many microseconds before each write.
+/// `DEBUG AOF-FLUSH-SLEEP`: sets the delay before each AOF write, in microseconds.
 pub(crate) fn debug_flush_sleep(call: &mut NodeCall<'_>) -> CommandResult {
     let micros = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     call.node.aof.flush_sleep_us.store(micros, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use crate::node::live::Live;
 use crate::platform::clock;
 use crate::search::stored::index_commands;
 
-/// Writes the base from the snapshot in another file, which goes. Gives its length.
+/// Converts a snapshot file into the base and removes the snapshot. Returns the size of the base.
 pub(super) fn write(
     disk: &Arc<dyn Disk>,
     snapshot: &str,

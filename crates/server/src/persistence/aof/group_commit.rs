@@ -1,38 +1,39 @@
-//! Which clients share a sync under `always`.
+//! Group commit for `appendfsync always`.
 //!
-//! Those whose replies have just left send their next commands at once. If the next sync began before
-//! these arrive, two groups of clients would take turns, and each would wait for the other's sync, too.
+//! Clients send their next commands as soon as they get their replies. If the next fsync started
+//! before these arrived, clients would split into two alternating groups, each also waiting for the
+//! other's fsync.
 
 use std::time::{Duration, Instant};
 
 use super::Aof;
 
-/// The writer waits for so much of the time that a sync takes, and never longer than this.
+/// The writer waits for the fsync duration divided by this, up to `WAIT_MAX`.
 const SHARE: u32 = 2;
 const PATIENCE_MAX: Duration = Duration::from_millis(3);
-/// After so many times in vain it does not wait, except now and then.
+/// After this many consecutive timeouts, the writer waits only occasionally.
 const MISSES_MAX: u32 = 3;
 const TRY_AGAIN: u32 = 64;
 
-/// Who is to come before the next sync.
+/// Tracks how many clients to wait for before the next fsync.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     begun: Option<Instant>,
-    /// Connections that had begun to wait when the last two syncs began.
+    /// The arrival count at the start of each of the last two fsyncs.
     before: [u64; 2],
-    /// Until when the writer waits for how many.
+    /// The deadline and the arrival count to wait for.
     expected: Option<(Instant, u64)>,
     misses: u32,
 }
 
 impl GroupCommit {
-    /// A sync begins: it serves all who wait now.
+    /// Called when an fsync starts. It covers all current waiters.
     pub(super) fn on_begin(&mut self, aof: &Aof) {
         self.before = [self.before[1], aof.arrivals()];
         self.begun = Some(Instant::now());
     }
 
-    /// It has ended: those whom it served will be back soon.
+    /// Called when an fsync ends. The clients it released are expected to write again soon.
     pub(super) fn on_end(&mut self, aof: &Aof) {
         let served = self.before[1] - self.before[0];
         let took = self.begun.take().map_or(Duration::ZERO, |begun| begun.elapsed());
@@ -45,7 +46,7 @@ impl GroupCommit {
         }
     }
 
-    /// Waits for those who are expected, if anybody is.
+    /// Waits for the expected clients, if any.
     pub(super) fn gather(&mut self, aof: &Aof) {
         let Some((until, count)) = self.expected.take() else { return };
         aof.call_at(count);

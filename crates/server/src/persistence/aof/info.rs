@@ -1,4 +1,4 @@
-//! What `INFO persistence` tells of the log on disk.
+//! The AOF fields of `INFO persistence`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,18 +8,18 @@ use crate::node::Node;
 /// Sizes and counts.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
-    /// Bytes of the increment that is written to.
+    /// Size of the open increment.
     pub(super) increment_bytes: AtomicU64,
     /// Bytes of the base and of earlier increments.
     pub(super) other_bytes: AtomicU64,
-    /// Bytes of the log after the last rewrite.
+    /// Size of the AOF after the last rewrite.
     pub(super) base_bytes: AtomicU64,
-    /// How often a sync took so long that writes waited for it.
+    /// Number of fsyncs slow enough to stall writes.
     pub(super) delayed_syncs: AtomicU64,
 }
 
 impl Numbers {
-    /// How long the log is, and how long it was after the last rewrite.
+    /// Returns the AOF's current size and its size after the last rewrite.
     pub(super) fn sizes(&self) -> (u64, u64) {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
         (load(&self.other_bytes) + load(&self.increment_bytes), load(&self.base_bytes))
@@ -38,16 +38,16 @@ fn seconds(value: Option<u64>) -> String {
     value.map_or_else(|| "-1".to_owned(), |seconds| seconds.to_string())
 }
 
-/// Redis begins its first log when the snapshot under way is complete; ours is made at the same time. Whoever
-/// waits for the one looks for both of these fields to be 0.
+/// Redis starts its initial AOF after a running snapshot completes; we write both concurrently.
+/// Clients wait for it by polling until the in-progress and scheduled fields are both 0.
 fn begins_beside_a_snapshot(node: &Node) -> bool {
     node.aof.phase() == Phase::Starting && node.saves.state().running.is_some()
 }
 
-/// A field and how its value is found.
+/// A field name and its getter.
 type Field = (&'static str, fn(&Node) -> String);
 
-/// Fields that are always there.
+/// Fields that are always reported.
 const FIELDS: &[Field] = &[
     ("aof_enabled", |node| flag(node.aof.phase() != Phase::Off)),
     ("aof_rewrite_in_progress", |node| flag(node.aof.is_rewriting())),
@@ -64,7 +64,7 @@ const FIELDS: &[Field] = &[
     ("aof_last_cow_size", |_| "0".to_owned()),
 ];
 
-/// Fields that are there while there is a log.
+/// Fields reported only while the AOF is enabled.
 const FIELDS_ON: &[Field] = &[
     ("aof_current_size", |node| node.aof.numbers.sizes().0.to_string()),
     ("aof_base_size", |node| node.aof.numbers.sizes().1.to_string()),
@@ -79,7 +79,7 @@ const FIELDS_ON: &[Field] = &[
     }),
 ];
 
-/// The fields of this moment.
+/// The current fields and values.
 pub(crate) fn fields(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
     let more = if node.aof.phase() == Phase::Off { &[] } else { FIELDS_ON };
     FIELDS.iter().chain(more).map(move |(name, value)| (*name, value(node)))

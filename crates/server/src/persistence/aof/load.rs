@@ -1,4 +1,4 @@
-//! Reading the log: at the start, and when `DEBUG LOADAOF` asks for it.
+//! Loads the AOF, at startup and for `DEBUG LOADAOF`.
 
 use std::fs;
 use std::io::Seek;
@@ -33,28 +33,28 @@ use crate::persistence::loading::{self, CurrentLoad};
 use crate::persistence::snapshot;
 use crate::platform::random::random_id;
 
-/// How long `DEBUG LOADAOF` waits for a log that has only begun, and how often it looks.
+/// Timeout and poll interval for `DEBUG LOADAOF` while it waits for the initial base.
 const COMPLETE_PATIENCE: Duration = Duration::from_secs(60);
 const COMPLETE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Loads what the node kept when it ran last, and goes on with its log.
+/// Loads the persisted data and resumes the AOF.
 ///
 /// # Errors
-/// When there is something that cannot be read, or the log cannot be written.
+/// If a file cannot be read or the AOF cannot be written.
 pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    // Nobody may write before there is a log, also if there is nothing to load.
+    // Reject writes until the AOF is open, even if there is nothing to load.
     node.loading.begin(0);
     let mut journal = open_journal(&settings)?;
     take_over(&settings, &mut journal)?;
     if journal.manifest().is_empty() {
-        // Whoever turns the log on has a snapshot file still: nothing of it may be lost.
+        // The AOF was just enabled: load the existing snapshot so that its data is not lost.
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
         node.aof.set_phase(Phase::Starting);
         let begun = rewrite::begin(node, rewrite::Kind::Anew);
         let succeeded = begun.expect("nothing else runs yet").await?;
-        ensure!(succeeded, "Fatal error: the AOF cannot be begun, see above");
+        ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
         return Ok(());
     }
     let tracker = load(node, &journal, &settings).await?;
@@ -69,7 +69,7 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", system_text(&error)))
 }
 
-/// Takes over the single file of a Redis before version 7.
+/// Migrates a pre-7 Redis single-file AOF.
 fn take_over(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
     let names = names(settings);
     let dir = Path::new(&settings.dir);
@@ -93,8 +93,8 @@ fn take_over(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the files are those of this data set: after a full synchronisation they are of an older one
-/// until the new base is complete.
+/// Waits until the AOF matches the data set. After a full sync it holds the old data until the new
+/// base is complete.
 async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     let until = Instant::now() + COMPLETE_PATIENCE;
     loop {
@@ -111,7 +111,7 @@ async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     }
 }
 
-/// `DEBUG LOADAOF`: the data set is dropped and comes back from disk.
+/// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
 pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
     until_complete(node).await?;
     let settings = node.live.load().settings.clone();
@@ -146,7 +146,8 @@ pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
     outcome
 }
 
-/// Loads the files of a log, in order. Gives where they end in the replication stream, if they say so.
+/// Loads the AOF's files in order. Returns their end position in the replication stream, if
+/// recorded.
 async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyhow::Result<Tracker> {
     let begun = Instant::now();
     let disk = folder(settings);
@@ -169,7 +170,7 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
     };
     let mut position = Tracker::default();
     for (index, (part, len)) in files.iter().enumerate() {
-        // Files behind the last command say nothing.
+        // Trailing empty files do not count.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
         position = position.then(loader.load(&part.name, index == 0, is_last).await?);
         loader.bytes_before += len;
@@ -184,7 +185,7 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
     Ok(position)
 }
 
-/// Loads these files, and cuts none of them.
+/// Loads these files without truncating any.
 pub(crate) async fn load_read_only(
     node: &Arc<Node>,
     folder: &Path,
@@ -208,7 +209,7 @@ struct Loader<'n> {
     settings: &'n Settings,
     disk: Folder,
     now: Arc<CurrentLoad>,
-    /// Of the files that were loaded.
+    /// Total size of the files already loaded.
     bytes_before: u64,
     has_base: bool,
 }
@@ -220,7 +221,7 @@ impl Loader<'_> {
         let mut from = 0;
         if begins_as_rdb(&mut *source)? {
             tracing::info!("Reading RDB base file on AOF loading...");
-            // What follows may be about keys whose time has come.
+            // Keep expired keys: later commands may refer to them.
             let loaded = loading::load_rdb(self.node, source, Due::Keep, &self.now).await;
             let loaded = loaded.map_err(|error| {
                 let advice = error.advice();
@@ -244,10 +245,10 @@ impl Loader<'_> {
         let (sender, receiver) = oneshot::channel();
         let (now, before, known) = (self.now.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
-            // Nobody waits any more when the process is told to end.
+            // The receiver is gone if the process is shutting down.
             let _unwanted = sender.send(replay(worker, file, &known, damage, &now, before).await);
         });
-        let end = self.now.reported(receiver).await.context("the node ends")??;
+        let end = self.now.reported(receiver).await.context("the node is shutting down")??;
         if end.history.is_some() {
             self.node.replication.set_history(end.history);
         }
@@ -264,7 +265,7 @@ impl Loader<'_> {
         Ok(end.position)
     }
 
-    /// The end of a file is not whole: a crash, or a full disk.
+    /// Handles a torn tail, caused by a crash or a full disk.
     fn cut_torn(&self, name: &str, at: u64, is_last: bool) -> anyhow::Result<()> {
         let appenddir = &self.settings.appenddirname;
         if !self.settings.aof_load_truncated {
@@ -290,7 +291,7 @@ impl Loader<'_> {
     }
 }
 
-/// How much of a file may be lost because it cannot be read.
+/// The limit on discarding a corrupt tail.
 #[derive(Debug, Clone, Copy)]
 struct Damage {
     file_bytes: u64,
@@ -306,24 +307,24 @@ impl Damage {
         self.bytes_from(offset) <= self.tail_bytes_max
     }
 
-    /// Why a file is refused, and what can be done about it.
+    /// The error message for a corrupt file, with recovery advice.
     fn explain(self, name: &str, error: &StreamError, at: u64) -> String {
         format!(
             "Bad file format reading the append only file {name}: {error}, at offset {at}: make a backup of \
              your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
-             to {} to lose what follows",
+             to {} to discard the rest of the file",
             self.bytes_from(at)
         )
     }
 }
 
-/// How a file ended.
+/// The result of replaying a file.
 struct End {
-    /// Where it is to be cut, if what follows is damaged and may be lost.
+    /// The offset of a corrupt tail that may be discarded.
     damaged_at: Option<u64>,
-    /// Where it is to be cut, if it is not whole.
+    /// The offset of a torn tail.
     torn_at: Option<u64>,
-    /// Where its last whole command ends in the replication stream.
+    /// The replication position after the last complete command.
     position: Tracker,
     /// The newest epoch of a managed shard in it.
     history: Option<(ShardId, Epoch)>,
@@ -373,7 +374,7 @@ async fn replay(
                 unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
             all_known(&worker.node, &commands, name)?;
             let failed = |error: Unapplied| {
-                anyhow!("Error reading the append only file {name}, about offset {at}: {error}")
+                anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
             };
             let is_taken = parallel.take(&commands);
             if !is_taken || parallel.is_full() {
@@ -388,7 +389,7 @@ async fn replay(
                 applier.outcome().map_err(failed)?;
                 continue;
             }
-            // Nobody sees a transaction half done while this is loaded.
+            // No client can observe a partial transaction during loading.
             for (db, args) in commands {
                 match script::is_script(&worker.node, args) {
                     true => {

@@ -1,12 +1,12 @@
-//! The append-only log on disk: a reader of the replication log, on a thread of its own.
+//! The AOF: a reader of the replication log that runs on a dedicated thread.
 //!
-//! The thread ([`writer`]) copies what is new in the log to a file and syncs it as `appendfsync` says.
-//! Nobody else waits for the disk. Where a reply may only leave once its effect is on disk, the
-//! connection waits ([`release`]); one sync serves all that wait. [`rewrite`] replaces the log by a
-//! snapshot and what followed it, [`load`] reads it at the start.
+//! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. No
+//! other thread blocks on the disk. Replies that require durability are held ([`release`]), and one
+//! fsync releases them all. [`rewrite`] compacts the AOF into a snapshot plus later writes;
+//! [`load`] reads it at startup.
 //!
-//! **Invariants:** under `always`, no reply leaves that tells of what is not on disk; what failed on disk
-//! is not relied on afterwards: writes are refused until the log is whole again.
+//! **Invariants:** under `always`, no reply exposes data that is not durable; after a disk error,
+//! writes are refused until the AOF is intact again.
 
 mod commands;
 mod commands_base;
@@ -47,50 +47,50 @@ use writer::Writer;
 
 /// Replies wait once the file is this far behind the log in memory.
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// Under `everysec`, replies wait once a sync has taken this long: more than that is never lost.
+/// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
-/// All replies may leave.
+/// Release offset that holds no replies.
 const ALL: u64 = u64::MAX;
 
-/// How far the log on disk is.
+/// The state of the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// There is none.
+    /// Disabled.
     Off,
-    /// It is written, but counts only once its base is complete.
+    /// Being written, but not valid until its base is complete.
     Starting,
-    /// It is there.
+    /// Enabled and complete.
     On,
 }
 
-/// What is done on the writer's thread, between two looks at the log.
+/// A task that runs on the writer thread, between reads of the log.
 type Order = Box<dyn FnOnce(&mut Writer) + Send>;
 
-/// The thread that writes.
+/// Handle to the writer thread.
 struct Desk {
     orders: Mutex<Vec<Order>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     waker: std::task::Waker,
 }
 
-/// The log on disk, as the rest of the node sees it.
+/// AOF state shared with the rest of the node.
 pub(crate) struct Aof {
     phase: AtomicU8,
-    /// Replies may leave that tell of the log up to here.
+    /// Replies that depend on the log up to this offset may be sent.
     released: AtomicU64,
-    /// What is in the file.
+    /// The offset written to the file.
     written: AtomicU64,
-    /// What is on disk for certain.
+    /// The fsynced offset.
     durable: AtomicU64,
-    /// When the oldest byte was written that is not on disk; 0 if there is none.
+    /// The write time of the oldest unsynced byte; 0 if there is none.
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
     refusal: Mutex<&'static str>,
     gates: Arc<Gates>,
-    /// Connections that have begun to wait for the disk, ever, and at how many the writer is woken.
+    /// Total number of waits for the disk, and the count at which to wake the writer.
     arrivals: AtomicU64,
     called_at: AtomicU64,
-    /// Notified when more is on disk, or the log ends.
+    /// Notified after an fsync, or when the AOF is closed.
     synced: Notify,
     desk: OnceLock<Desk>,
     numbers: info::Numbers,
@@ -100,7 +100,7 @@ pub(crate) struct Aof {
 }
 
 impl Aof {
-    /// No log yet. Who waits for it is told at these gates.
+    /// Creates a disabled AOF. Progress wakes the given held replies.
     pub(crate) fn new(gates: Arc<Gates>) -> Aof {
         Aof {
             phase: AtomicU8::new(Phase::Off as u8),
@@ -121,7 +121,7 @@ impl Aof {
         }
     }
 
-    /// How far it is.
+    /// The current phase.
     pub(crate) fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Acquire) {
             0 => Phase::Off,
@@ -130,7 +130,7 @@ impl Aof {
         }
     }
 
-    /// Whether there is none, and none is begun.
+    /// Whether the AOF is disabled.
     pub(crate) fn is_off(&self) -> bool {
         self.phase() == Phase::Off
     }
@@ -139,7 +139,7 @@ impl Aof {
         self.phase.store(phase as u8, Ordering::Release);
     }
 
-    /// What is on disk, if anything is kept there; nothing while the first base is not complete.
+    /// The fsynced offset: `None` if the AOF is off, and 0 until the first base is complete.
     pub(crate) fn durable(&self) -> Option<ReplOffset> {
         match self.phase() {
             Phase::Off => None,
@@ -148,18 +148,19 @@ impl Aof {
         }
     }
 
-    /// Waits until the log has been synced once more, or has ended.
+    /// Notified after each fsync, and when the AOF is closed.
     pub(crate) fn synced(&self) -> &Notify {
         &self.synced
     }
 
-    /// Why changes are refused, if the disk does not take them.
+    /// The error reply for writes, if the disk has failed.
     #[inline]
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         self.has_failed.load(Ordering::Relaxed).then(|| *self.refusal.lock())
     }
 
-    /// The disk failed: until [`Aof::recover`], changes are refused and nobody waits for it.
+    /// Records a disk failure. Until [`Aof::recover`], writes are refused and no reply waits for
+    /// the disk.
     fn fail(&self, error: &std::io::Error) {
         *self.refusal.lock() = refusal_text(error);
         self.has_failed.store(true, Ordering::SeqCst);
@@ -172,14 +173,14 @@ impl Aof {
         }
     }
 
-    /// Has something done on the writer's thread, which is started if need be.
+    /// Queues a task for the writer thread, starting the thread if needed.
     fn order(&self, node: &Arc<Node>, order: impl FnOnce(&mut Writer) + Send + 'static) {
         let desk = self.desk.get_or_init(|| Desk::start(node));
         desk.orders.lock().push(Box::new(order));
         desk.waker.wake_by_ref();
     }
 
-    /// The same, and waits for the outcome; none if the thread has ended.
+    /// Runs a task on the writer thread and awaits its result. Fails if the thread has exited.
     async fn ask<R: Send + 'static>(
         &self,
         node: &Arc<Node>,
@@ -187,18 +188,18 @@ impl Aof {
     ) -> anyhow::Result<R> {
         let (sender, receiver) = oneshot::channel();
         self.order(node, move |writer| {
-            // Who asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _unwanted = sender.send(question(writer));
         });
-        receiver.await.map_err(|_| anyhow::anyhow!("the thread that writes the AOF has ended"))
+        receiver.await.map_err(|_| anyhow::anyhow!("the AOF writer thread has exited"))
     }
 
-    /// Whether syncs wait for a rewrite, which has the disk to itself.
+    /// Whether fsyncs are suspended during a rewrite (`no-appendfsync-on-rewrite`).
     fn is_held_off(&self, settings: &Settings) -> bool {
         settings.no_appendfsync_on_rewrite && self.is_rewriting()
     }
 
-    /// Looks, a few times a second, whether the disk keeps up: if not, replies wait for it.
+    /// Holds replies while the disk cannot keep up. Called a few times a second.
     fn watch(&self, node: &Node) {
         if self.phase() != Phase::On || self.has_failed.load(Ordering::Relaxed) {
             return;
@@ -238,19 +239,21 @@ impl Desk {
     }
 }
 
-/// Puts the log on disk up to its present end. False if there is no complete log, or the disk fails.
+/// Writes and fsyncs up to the current offset. Returns `false` if the AOF is incomplete or the disk
+/// fails.
 pub(crate) async fn flush(node: &Arc<Node>) -> bool {
     let at = node.replication.offset();
     node.aof.phase() == Phase::On
         && node.aof.ask(node, move |writer| writer.flush(at)).await.unwrap_or(false)
 }
 
-/// The shard and epoch of the data, while sentinels manage the node. Only then the files say where they stand.
+/// The data's shard and epoch, if sentinels manage the node. Only then does the AOF track its
+/// replication position.
 fn managed_history(node: &Node) -> Option<(slotward_topology::ShardId, slotward_types::Epoch)> {
     node.replication.history().filter(|_| node.role.load().is_managed())
 }
 
-/// Where the files are.
+/// The AOF directory.
 pub(crate) fn folder(settings: &Settings) -> Folder {
     Folder::new(Path::new(&settings.dir).join(&settings.appenddirname))
 }
@@ -259,14 +262,14 @@ fn names(settings: &Settings) -> FileNames {
     FileNames::new(&settings.appendfilename)
 }
 
-/// Removes what an earlier run has begun to write into the folder of the log.
+/// Removes temporary files left in the AOF directory by an earlier run.
 ///
 /// # Errors
 /// When the disk fails.
 pub(crate) fn remove_remains(settings: &Settings) -> std::io::Result<()> {
     let folder = folder(settings);
     match snapshot::remove_remains(&folder, settings.port) {
-        // The first log is still to be begun.
+        // No AOF has been created yet.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
@@ -275,7 +278,7 @@ pub(crate) fn remove_remains(settings: &Settings) -> std::io::Result<()> {
     remains.try_for_each(|name| folder.remove(&name))
 }
 
-/// The log as its manifest tells it. The folder is made if it is missing.
+/// Opens the AOF's manifest, creating the directory if needed.
 fn open_journal(settings: &Settings) -> anyhow::Result<Journal> {
     let path = Path::new(&settings.dir).join(&settings.appenddirname);
     std::fs::create_dir_all(&path).map_err(|error| {
@@ -284,7 +287,7 @@ fn open_journal(settings: &Settings) -> anyhow::Result<Journal> {
     Ok(Journal::open(Arc::new(folder(settings)), names(settings))?)
 }
 
-/// Whether the process may end: not while the data set may be nowhere but in memory.
+/// Whether shutdown is allowed. It is refused while the data may exist only in memory.
 pub(crate) fn may_end(node: &Node, wish: Wish) -> bool {
     if node.aof.phase() != Phase::Starting || node.replication.is_following() {
         return true;
@@ -297,7 +300,7 @@ pub(crate) fn may_end(node: &Node, wish: Wish) -> bool {
     wish.force
 }
 
-/// Ends the log in order: everything is on disk when this returns.
+/// Flushes and closes the AOF, and joins the writer thread.
 pub(crate) fn finish(node: &Arc<Node>) {
     let Some(desk) = node.aof.desk.get() else { return };
     let at = node.replication.offset();
@@ -305,28 +308,29 @@ pub(crate) fn finish(node: &Arc<Node>) {
     if let Some(thread) = desk.thread.lock().take()
         && thread.join().is_err()
     {
-        tracing::error!("the thread that writes the AOF panicked");
+        tracing::error!("the AOF writer thread panicked");
     }
 }
 
-/// Takes changed settings over.
+/// Applies changed settings.
 pub(crate) fn on_settings(node: &Arc<Node>) {
     let settings = node.live.load().settings.clone();
     let always = SyncPolicy::from_word(settings.appendfsync) == SyncPolicy::Always;
     if always && node.aof.phase() == Phase::On && !node.aof.is_held_off(&settings) {
-        // For whatever is answered after this change.
+        // The new policy applies to every reply after this change.
         node.aof.release_to(node.aof.durable.load(Ordering::SeqCst));
     }
     match (settings.appendonly, node.aof.phase()) {
         (true, Phase::Off) => rewrite::begin_log(node),
         (false, Phase::Starting | Phase::On) => rewrite::end_log(node),
-        // How often it is synced may have changed, or whether old files are kept.
+        // The fsync policy or the retention of old files may have changed.
         _ if node.aof.desk.get().is_some() => rewrite::collect(node),
         _ => {}
     }
 }
 
-/// What writes are refused with. Kept for ever; there are only so many errors of a disk.
+/// The error reply for refused writes. Interned and leaked, since there are few distinct disk
+/// errors.
 fn refusal_text(error: &std::io::Error) -> &'static str {
     static KNOWN: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
     let text = format!("MISCONF Errors writing to the AOF file: {}", system_text(error));
@@ -341,7 +345,7 @@ fn refusal_text(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// The error as the system words it, without its number.
+/// The OS error message without the error number.
 fn system_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()

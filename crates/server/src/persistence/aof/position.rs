@@ -1,15 +1,16 @@
-//! What a log says of itself between its commands; Redis passes over it.
+//! AOF annotations that record the replication position. Redis ignores them.
 //!
 //! ```text
 //! #AT:<history>:<offset>:<database, or nothing>     where it ends in the replication stream: its last line,
-//!                                                   if the node ended in order
-//! #EPOCH:<shard>:<epoch>                            in a managed shard: what follows is of this epoch
+//!                                                   if the node shut down cleanly
+//! #EPOCH:<shard>:<epoch>                            in a managed shard: the epoch of the following commands
 //! #POS:<history>:<offset>                           in a managed shard: the commands that follow are the stream's
 //!                                                   bytes from there on, up to the next #POS, #EPOCH or #AT
 //! ```
 //!
-//! The file leaves out signals such as `PING`, so a `#POS` follows each gap. With these lines a node knows its position
-//! after a crash, wherever the file ends. Version 0.2 passes over them; it writes `#EPOCH` before its own first command.
+//! The file omits control commands such as `PING`, so a `#POS` follows each gap. A node can thus
+//! recover its position after a crash, wherever the file ends. Version 0.2 ignores these lines; it
+//! writes `#EPOCH` before its own first command.
 
 use slotward_rdb::StreamAux;
 use slotward_replication::{StreamPoint, Unit};
@@ -20,10 +21,10 @@ const PREFIX: &str = "#AT:";
 const EPOCH: &str = "#EPOCH:";
 
 const MARK: &str = "#POS:";
-/// Says that the position of what follows is not known.
+/// Marks the following commands as having an unknown position.
 pub(super) const NO_MARK: &str = "#POS:\r\n";
 
-/// The line that says where in the stream the next command begins.
+/// The annotation for the stream position of the next command.
 pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
     format!("{MARK}{id}:{offset}\r\n")
 }
@@ -33,7 +34,7 @@ fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
     Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
 }
 
-/// Follows the position in the stream while a file is read.
+/// Tracks the stream position while a file is read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Tracker {
     position: Option<StreamAux>,
@@ -42,7 +43,7 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    /// Takes the next unit of the file.
+    /// Processes the next unit of the file.
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
         if let Some(mark) = bytes.strip_prefix(MARK.as_bytes()) {
@@ -59,7 +60,7 @@ impl Tracker {
         }
     }
 
-    /// Where what was read ends in the stream, if the file says so.
+    /// The stream position after the units read so far, if known.
     pub(super) fn position(&self) -> Option<StreamAux> {
         self.position
     }
@@ -69,8 +70,8 @@ impl Tracker {
         self.counts
     }
 
-    /// The same after the next file. One that a failed rewrite has left holds only its head, which is older than the
-    /// end of the file before it.
+    /// Combines this with the next file's tracker. A file left by a failed rewrite holds only its
+    /// header, which is older than the end of the previous file.
     pub(super) fn then(self, next: Tracker) -> Tracker {
         let is_older =
             self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
@@ -78,13 +79,13 @@ impl Tracker {
     }
 }
 
-/// The line for this point.
+/// The `#AT` annotation for this point.
 pub(super) fn line_of(point: &StreamPoint) -> String {
     let db = point.db.map(|db| db.to_string()).unwrap_or_default();
     format!("{PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
 }
 
-/// The point that a line tells, if it is one.
+/// Parses an `#AT` annotation.
 fn position_of(line: &[u8]) -> Option<StreamAux> {
     let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(PREFIX)?.trim_end().split(':');
     let id = fields.next()?.parse().ok()?;
@@ -92,12 +93,12 @@ fn position_of(line: &[u8]) -> Option<StreamAux> {
     Some(StreamAux { id, offset, db: fields.next()?.parse().ok() })
 }
 
-/// The line that says from which epoch on the data are.
+/// The `#EPOCH` annotation for the following data.
 pub(super) fn epoch_line((shard, epoch): (ShardId, Epoch)) -> String {
     format!("{EPOCH}{shard}:{epoch}\r\n")
 }
 
-/// The epoch that a line tells, if it tells one.
+/// Parses an `#EPOCH` annotation.
 pub(super) fn epoch_of(line: &[u8]) -> Option<(ShardId, Epoch)> {
     let line = line.strip_prefix(EPOCH.as_bytes())?;
     let (shard, epoch) = std::str::from_utf8(line).ok()?.trim_end().split_once(':')?;

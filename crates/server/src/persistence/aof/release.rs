@@ -1,4 +1,4 @@
-//! Replies that wait until what they tell of is on disk.
+//! Holds replies until the data they expose is durable.
 
 use std::sync::atomic::Ordering;
 
@@ -16,20 +16,21 @@ impl Aof {
         self.released.load(Ordering::Relaxed) < log_end.0
     }
 
-    /// How many connections have begun to wait, ever.
+    /// Total number of times a connection has started waiting.
     pub(super) fn arrivals(&self) -> u64 {
         self.arrivals.load(Ordering::SeqCst)
     }
 
-    /// Has the writer woken when so many have begun to wait.
+    /// Sets the arrival count at which to wake the writer.
     pub(super) fn call_at(&self, arrivals: u64) {
         self.called_at.store(arrivals, Ordering::SeqCst);
     }
 
-    /// Waits until replies made up to now may leave.
+    /// Waits until the replies produced so far may be sent.
     ///
     /// # Errors
-    /// When that will never be known of a write of the connection: it ends without an answer.
+    /// If the durability of the connection's last write is unknown. It is then closed without a
+    /// reply.
     pub(crate) async fn wait_until_released(
         &self,
         worker: &Worker,
@@ -52,27 +53,27 @@ impl Aof {
         }
     }
 
-    /// From now on replies may leave that tell of the log up to here.
+    /// Releases replies that depend on the log up to `offset`.
     pub(super) fn release_to(&self, offset: u64) {
         if self.released.swap(offset, Ordering::SeqCst) != offset {
             self.gates.open();
         }
     }
 
-    /// Whether replies that tell of the log up to `told` may leave, if that is decided. `written` is
-    /// where the connection's own last write ended.
+    /// Whether replies that depend on the log up to `reply_offset` may be sent; `None` if
+    /// undecided. `written` is the end offset of the connection's last write.
     fn verdict(&self, node: &Node, reply_offset: u64, written: u64) -> Option<Result<(), End>> {
         if self.released.load(Ordering::SeqCst) >= reply_offset {
             return Some(Ok(()));
         }
-        // What a replica has, its master had first.
+        // A replica's data is already on its master.
         if node.replication.is_following() {
             return Some(Ok(()));
         }
         if !self.has_failed.load(Ordering::SeqCst) {
             return None;
         }
-        // A write that may or may not be on disk has no true answer.
+        // No reply is correct for a write of unknown durability.
         let is_known = written <= self.durable.load(Ordering::SeqCst);
         Some(if is_known { Ok(()) } else { Err(End::Dropped) })
     }

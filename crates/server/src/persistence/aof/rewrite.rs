@@ -1,7 +1,7 @@
-//! Rewrites: a snapshot takes the place of everything that was logged before it.
+//! AOF rewrites: a snapshot replaces everything logged before it.
 //!
-//! One runs at a time, as a task beside the clients. The snapshot begins in the worker barrier; in the
-//! same instant the writer is told to go on in another file.
+//! One rewrite runs at a time, as a background task. The snapshot starts inside the worker barrier,
+//! where the writer is also directed to a new file.
 
 use std::io;
 use std::sync::Arc;
@@ -19,36 +19,36 @@ use crate::persistence::snapshot::{Progress, Target, begin_save};
 use crate::platform::clock;
 use crate::platform::random::random_id;
 
-/// How long a log that could not be begun waits for the next try, at first and at most.
+/// Initial and maximum retry delay after failing to start the AOF.
 const AGAIN_MS: (u64, u64) = (1000, 60_000);
 
-/// What becomes of the log with a rewrite.
+/// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It goes on in another increment.
+    /// The AOF continues in a new increment.
     Continue,
-    /// It begins with this snapshot: there was none, or it cannot be relied on.
+    /// The AOF starts from this snapshot, because it was missing or unreliable.
     Anew,
-    /// There is none: only a base is written.
+    /// The AOF is off: only a base is written.
     BaseOnly,
 }
 
-/// What is known of rewrites.
+/// Rewrite state and statistics.
 #[derive(Debug, Default)]
 pub(super) struct Rewrites {
     running: Option<Running>,
-    /// Somebody wants one, and it could not begin at once.
+    /// A rewrite was requested but could not start immediately.
     is_scheduled: bool,
-    /// The log has to begin anew.
+    /// The AOF must be restarted from scratch.
     wants_anew: bool,
     anew_at: Millis,
     anew_delay_ms: u64,
     retries: Retries,
-    /// How many were begun.
+    /// Number of rewrites started.
     pub(super) count: u64,
-    /// How the last one ended.
+    /// Whether the last rewrite failed.
     pub(super) has_failed: bool,
-    /// How long the last one took.
+    /// Duration of the last rewrite.
     pub(super) last_seconds: Option<u64>,
 }
 
@@ -59,22 +59,22 @@ struct Running {
 }
 
 impl Rewrites {
-    /// How long the present one has been running.
+    /// Elapsed time of the current rewrite.
     pub(super) fn running_seconds(&self) -> Option<u64> {
         self.running.as_ref().map(|running| running.since.elapsed().as_secs())
     }
 
-    /// Whether one is to begin as soon as possible.
+    /// Whether a rewrite is waiting to start.
     pub(super) fn is_scheduled(&self) -> bool {
         self.is_scheduled || (self.wants_anew && self.running.is_none())
     }
 
-    /// How many failed in a row.
+    /// Number of consecutive failures.
     pub(super) fn failures(&self) -> u32 {
         self.retries.failures()
     }
 
-    /// What is to be begun now, if anything is.
+    /// The kind of rewrite due now, if any.
     fn due(&mut self, aof: &Aof, settings: &Settings) -> Option<Kind> {
         if self.running.is_some() {
             return None;
@@ -126,13 +126,13 @@ impl Aof {
         self.rewrites.lock().running.is_some()
     }
 
-    /// The log cannot go on: it begins anew as soon as possible.
+    /// Schedules a restart of the AOF from scratch.
     pub(super) fn want_anew(&self) {
         self.rewrites.lock().wants_anew = true;
     }
 }
 
-/// What is done a few times a second: looks after the disk, begins what is due.
+/// Updates backpressure and starts any due rewrite. Called a few times a second.
 pub(crate) fn tick(node: &Arc<Node>) {
     let aof = &node.aof;
     if aof.desk.get().is_none() {
@@ -146,14 +146,14 @@ pub(crate) fn tick(node: &Arc<Node>) {
     }
 }
 
-/// Somebody wants a rewrite. False if one is under way.
+/// Starts a requested rewrite. Returns `false` if one is in progress.
 pub(super) fn ask(node: &Arc<Node>) -> bool {
     let kind = kind_in(node.aof.phase());
     node.aof.rewrites.lock().retries = Retries::default();
     begin(node, kind).is_some()
 }
 
-/// `appendonly` is `yes` from now on.
+/// Handles `appendonly` changing to `yes`.
 pub(super) fn begin_log(node: &Arc<Node>) {
     node.aof.set_phase(Phase::Starting);
     if begin(node, Kind::Anew).is_none() {
@@ -164,7 +164,7 @@ pub(super) fn begin_log(node: &Arc<Node>) {
     }
 }
 
-/// `appendonly` is `no` from now on.
+/// Handles `appendonly` changing to `no`.
 pub(super) fn end_log(node: &Arc<Node>) {
     let mut rewrites = node.aof.rewrites.lock();
     rewrites.wants_anew = false;
@@ -179,7 +179,7 @@ pub(super) fn end_log(node: &Arc<Node>) {
     node.aof.order(node, move |writer| writer.end_log(at));
 }
 
-/// Begins a rewrite; none if one is under way. Who wants to, hears how it ends.
+/// Starts a rewrite and returns a receiver for its success, or `None` if one is in progress.
 pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bool>> {
     let progress = Arc::<Progress>::default();
     {
@@ -203,7 +203,7 @@ pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bo
             tracing::info!("Background AOF rewrite finished successfully");
         }
         on_end(&node, kind, outcome.is_ok());
-        // Most do not care.
+        // Most callers drop the receiver.
         let _unwanted = tell.send(outcome.is_ok());
     });
     Some(ended)
@@ -238,7 +238,7 @@ async fn rewrite(node: &Arc<Node>, kind: Kind, progress: Arc<Progress>) -> anyho
     remove(node, outcome?).await
 }
 
-/// Writes a base and puts it in its place. Gives the files that are not needed any more.
+/// Writes and installs a base. Returns the obsolete files.
 async fn write_and_install(
     node: &Arc<Node>,
     kind: Kind,
@@ -269,7 +269,7 @@ async fn write_and_install(
     aof.ask(node, move |writer| writer.install(base, bytes, from)).await?
 }
 
-/// Has the log go on in another file from this instant, in which nobody executes anything.
+/// Switches the AOF to a new file at the current offset. Runs inside the worker barrier.
 fn switch(
     node: &Arc<Node>,
     kind: Kind,
@@ -277,7 +277,7 @@ fn switch(
     tell: oneshot::Sender<anyhow::Result<Option<u64>>>,
 ) {
     let history = super::managed_history(node);
-    // If nobody waits for the answer any more, the snapshot has failed, which is said elsewhere.
+    // A dropped receiver means that the snapshot failed, which is reported elsewhere.
     match kind {
         Kind::Continue => {
             let point = node.replication.mark_end();
@@ -296,7 +296,7 @@ fn switch(
     }
 }
 
-/// Removes files of the log that are not needed any more, and then forgets them.
+/// Removes obsolete AOF files, then drops them from the manifest.
 async fn remove(node: &Arc<Node>, parts: Vec<Part>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     if parts.is_empty() || settings.aof_disable_auto_gc {
@@ -317,7 +317,7 @@ async fn remove(node: &Arc<Node>, parts: Vec<Part>) -> anyhow::Result<()> {
     node.aof.ask(node, move |w| w.journal()?.forget(&parts).map_err(Into::into)).await?
 }
 
-/// `aof-disable-auto-gc` may have been turned off.
+/// Removes obsolete files, in case `aof-disable-auto-gc` was turned off.
 pub(super) fn collect(node: &Arc<Node>) {
     let there = node.clone();
     node.spawn_on_applier(move |_| async move {

@@ -1,4 +1,4 @@
-//! Reading the end of the replication stream back from the files of the log.
+//! Reads the tail of the replication stream back from the AOF.
 
 use std::io;
 
@@ -11,7 +11,8 @@ use super::position::Tracker;
 use super::{folder, open_journal};
 use crate::node::Node;
 
-/// Passes on the commands between two offsets, the second of which is the end. False if the files do not have them all.
+/// Visits the units from `from` to the stream's `end`. Returns `false` if the AOF lacks any of
+/// them.
 pub(crate) fn read_tail(
     node: &Node,
     from: ReplOffset,

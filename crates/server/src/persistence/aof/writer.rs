@@ -1,4 +1,4 @@
-//! The thread that writes: what is new in the log goes to the file, and to the disk when it is due.
+//! The AOF writer thread: appends new log bytes to the file and fsyncs when due.
 
 use std::io;
 use std::sync::Arc;
@@ -21,25 +21,26 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::threads::keep_to;
 
-/// Between two writes, if nobody waits for them: being woken for every command costs more than them.
+/// Interval between writes when no reply waits for them. A wakeup per command would cost more than
+/// the writes.
 const PACE: Duration = Duration::from_millis(2);
-/// Before a write that failed is tried again.
+/// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(100);
-/// Between two syncs under `everysec`.
+/// Interval between fsyncs under `everysec`.
 const SYNC_PERIOD_MS: u64 = 1000;
-/// Between two complaints about the same trouble.
+/// Minimum interval between logged write errors.
 const COMPLAINT_PERIOD_MS: u64 = 30_000;
-/// A buffer that held more gives the memory back.
+/// Buffer capacity retained after a write.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
-/// What the thread works with.
+/// The writer thread's state.
 pub(super) struct Writer {
     node: Arc<Node>,
     journal: Option<Journal>,
     reader: Option<LogReader>,
-    /// What was read and is not in the file yet.
+    /// Bytes read from the log but not yet written.
     pending: Vec<u8>,
-    /// Where in the log it ends.
+    /// The log offset at the end of `pending`.
     pending_end: ReplOffset,
     signals: Vec<(ReplOffset, ReplOffset)>,
     last_sync: Millis,
@@ -47,7 +48,8 @@ pub(super) struct Writer {
     group_commit: GroupCommit,
     /// The epoch that was last written.
     history: Option<(ShardId, Epoch)>,
-    /// Whether a reader of the file counts its commands, and the position that it has at its end if that is current.
+    /// Whether the file's commands advance its tracked position, and the position at its end if
+    /// that is current.
     counts: bool,
     marked: Option<(ReplId, ReplOffset)>,
     stamps: Stamps,
@@ -56,17 +58,17 @@ pub(super) struct Writer {
     has_ended: bool,
 }
 
-/// The times that are written between commands (`aof-timestamp-enabled`).
+/// Timestamp annotations (`aof-timestamp-enabled`).
 #[derive(Default)]
 struct Stamps {
-    /// When the log was last found to end where it was read to: what follows happened later.
+    /// The last time the writer had caught up with the log. Unread commands are newer.
     looked_at: Option<UnixMillis>,
     /// The last second that was written.
     last: i64,
 }
 
 impl Stamps {
-    /// The line that belongs before what is read next; empty if there is none.
+    /// The annotation to write before the next commands; empty if none is due.
     fn line(&mut self, now: UnixMillis) -> String {
         let second = self.looked_at.unwrap_or(now).0 / 1000;
         if second <= self.last {
@@ -118,14 +120,15 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             (Some(thread), waker)
         }
         Err(error) => {
-            // Orders are given to nobody, and whoever waits for one is told so.
-            tracing::error!("cannot start the thread that writes the AOF: {error}");
+            // Queued tasks will never run.
+            tracing::error!("cannot start the AOF writer thread: {error}");
             (None, Waker::noop().clone())
         }
     }
 }
 
-/// Selects the database that the log is in: the commands of a replica's master do not.
+/// The header of a new increment. It selects the current database, which a replica's stream does
+/// not repeat.
 fn head(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
     let mut head = Vec::new();
     if let Some(db) = point.db {
@@ -141,8 +144,8 @@ impl Writer {
     fn run(mut self) {
         loop {
             self.group_commit.gather(&self.node.aof);
-            // Before the orders: one that was given at some offset of the log is seen before anything
-            // behind that offset is read.
+            // Read the offset before taking the tasks, so that a task queued at some offset runs
+            // before any later bytes are read.
             let now = clock::unix_now();
             let end = self.node.replication.offset();
             let desk = self.node.aof.desk.get();
@@ -154,7 +157,7 @@ impl Writer {
             let settings = self.node.live.load().settings.clone();
             let has_written = self.write_to(end, now, &settings);
             self.sync_if_due(&settings);
-            // They may have changed while the disk was busy.
+            // The settings may have changed during the I/O.
             self.publish(&self.node.live.load().settings);
             self.rest(has_written, &settings);
         }
@@ -166,7 +169,7 @@ impl Writer {
 
     // --- writing
 
-    /// Writes the log up to `end`; whether there was anything.
+    /// Writes the log up to `end`. Returns whether anything was written.
     fn write_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
         if self.pending.is_empty() && !self.read_to(end, now, settings) {
             return false;
@@ -175,7 +178,8 @@ impl Writer {
         if nap > 0 {
             std::thread::sleep(Duration::from_micros(nap));
         }
-        let journal = self.journal.as_mut().expect("who reads the log has a file for it");
+        let journal =
+            self.journal.as_mut().expect("the journal is open while a reader is attached");
         let begun = clock::boot_now();
         if let Err(error) = journal.append(&self.pending) {
             self.on_error(&error);
@@ -204,7 +208,7 @@ impl Writer {
         if settings.aof_timestamp_enabled && room > 0 {
             self.pending.extend_from_slice(self.stamps.line(now).as_bytes());
         }
-        // Before the bytes: if the data set is replaced in between, reading fails.
+        // Load these before the bytes: if the data set is replaced in between, the read fails.
         let (history, (id, _)) = (managed_history(&self.node), self.node.replication.data_plane());
         let is_new_epoch = room > 0 && history != self.history;
         if is_new_epoch {
@@ -216,7 +220,7 @@ impl Writer {
         }
         let start = self.pending.len();
         if reader.read(room, &mut self.pending).is_err() {
-            tracing::info!("the data set was replaced: the AOF begins anew");
+            tracing::info!("the data set was replaced: restarting the AOF");
             self.leave();
             self.node.aof.set_phase(Phase::Starting);
             return false;
@@ -231,7 +235,7 @@ impl Writer {
         room > 0
     }
 
-    /// Takes out what says nothing about data. With an `id`, what follows a gap gets its position.
+    /// Removes control commands. With an `id`, a position annotation follows each gap.
     fn drop_signals(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
         self.signals.clear();
         self.node.replication.signals(from, self.pending_end, &mut self.signals);
@@ -242,8 +246,8 @@ impl Writer {
         }
     }
 
-    /// Says where the bytes from `start` on begin in the stream, unless the file's reader knows. Signals alone write
-    /// nothing, so the file of an idle node does not grow.
+    /// Annotates the stream position of the bytes from `start`, unless it is already implied.
+    /// Control commands alone write nothing, so an idle node's file does not grow.
     fn mark(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
         let begins_with_data = self.signals.first().is_none_or(|(first, _)| *first > from.1);
         if self.marked != Some(from) && (begins_with_data || is_new_epoch) {
@@ -254,7 +258,7 @@ impl Writer {
         self.counts = true;
     }
 
-    /// A file has begun with the [`head`] for these.
+    /// Records that a new file starts with the [`head`] for these arguments.
     fn on_head(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
         (self.history, self.counts) = (history, history.is_some());
         self.marked = history.map(|_| (point.id, point.offset));
@@ -286,7 +290,7 @@ impl Writer {
         }
     }
 
-    /// Makes durable what was written. Whether it is.
+    /// Fsyncs the file. Returns whether it succeeded.
     fn sync(&mut self) -> bool {
         let Some(journal) = &mut self.journal else { return false };
         self.group_commit.on_begin(&self.node.aof);
@@ -297,7 +301,7 @@ impl Writer {
         let settings = &self.node.live.load().settings;
         let event = match Self::policy(settings) {
             SyncPolicy::Always => "aof-fsync-always",
-            // Clients do not wait for it, but what is written next does.
+            // This fsync delays the next write, but not clients.
             _ => "aof-write-pending-fsync",
         };
         self.node.observe.note_latency(settings, event, self.last_sync.since(begun).0);
@@ -328,11 +332,11 @@ impl Writer {
         aof.synced.notify_waiters();
     }
 
-    /// Says up to where replies may leave.
+    /// Publishes the offset up to which replies may be sent.
     fn publish(&self, settings: &Settings) {
         let aof = &self.node.aof;
         let always = Self::policy(settings) == SyncPolicy::Always;
-        // After a failure, what was executed before is held until it is known to be on disk.
+        // After a failure, replies to earlier writes are held until those are durable.
         let counts = aof.phase() == Phase::On || aof.refusal().is_some();
         if always && counts && !self.node.aof.is_held_off(settings) {
             aof.release_to(aof.durable.load(Ordering::Relaxed));
@@ -345,7 +349,7 @@ impl Writer {
         self.reader.as_ref().map_or(0, LogReader::lag_bytes)
     }
 
-    // --- trouble
+    // --- error handling
 
     fn on_error(&mut self, error: &io::Error) {
         let now = clock::boot_now();
@@ -353,7 +357,7 @@ impl Writer {
             self.complained_at = Some(now);
             tracing::error!(
                 event = "disk-failed",
-                advice = "make room on this disk; writes are taken again within a second",
+                advice = "free space on this disk; writes are accepted again within a second",
                 "Error writing to the AOF file: {}",
                 system_text(error)
             );
@@ -362,17 +366,17 @@ impl Writer {
         let is_broken = self.journal.as_ref().is_some_and(Journal::is_broken);
         if is_broken {
             tracing::error!(
-                "the AOF cannot be relied on after this error: writes are refused until it has begun \
-                 anew"
+                "the AOF is unreliable after this error: writes are refused until it has been rewritten"
             );
         }
-        // A master refuses writes; a replica's stream goes on, and cannot be kept for ever.
+        // A master refuses writes, but a replica's stream continues and cannot be retained
+        // indefinitely.
         if is_broken || self.lag_bytes() > LAG_BYTES_MAX {
             self.leave();
         }
     }
 
-    /// Reads the log no further: what was missed comes with the next snapshot.
+    /// Detaches from the log and schedules a restart, whose snapshot covers the missed writes.
     fn leave(&mut self) {
         self.reader = None;
         self.pending = Vec::new();
@@ -381,7 +385,7 @@ impl Writer {
         self.node.aof.want_anew();
     }
 
-    // --- resting
+    // --- idling
 
     fn rest(&mut self, has_written: bool, settings: &Settings) {
         let policy = Self::policy(settings);
@@ -415,9 +419,9 @@ impl Writer {
         }
     }
 
-    // --- orders
+    // --- tasks
 
-    /// The files, which are looked up if nobody has needed them yet.
+    /// The journal, opened on first use.
     pub(super) fn journal(&mut self) -> anyhow::Result<&mut Journal> {
         if self.journal.is_none() {
             let settings = self.node.live.load().settings.clone();
@@ -426,7 +430,7 @@ impl Writer {
         Ok(self.journal.as_mut().expect("it was just opened"))
     }
 
-    /// Goes on with the log that was loaded.
+    /// Resumes appending to the loaded AOF.
     pub(super) fn resume(
         &mut self,
         mut journal: Journal,
@@ -453,7 +457,7 @@ impl Writer {
         self.stamps = Stamps::default();
     }
 
-    /// The log on disk counts from now on.
+    /// Marks the AOF as complete.
     fn on_complete(&mut self) {
         self.on_synced();
         self.node.aof.set_phase(Phase::On);
@@ -461,7 +465,7 @@ impl Writer {
         self.node.aof.recover();
     }
 
-    /// Begins a log whose base is a snapshot that has just begun.
+    /// Starts a new AOF whose base is the snapshot that has just begun.
     pub(super) fn begin_anew(
         &mut self,
         reader: LogReader,
@@ -476,7 +480,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the increment where a snapshot has just begun, and begins the next. Gives its number.
+    /// Rotates the increment at the start of a snapshot. Returns the new sequence number.
     pub(super) fn begin_increment(
         &mut self,
         point: &StreamPoint,
@@ -484,7 +488,8 @@ impl Writer {
     ) -> anyhow::Result<u64> {
         let is_there = self.write_all_to(point.offset);
         anyhow::ensure!(is_there, "the AOF cannot be written");
-        let journal = self.journal.as_mut().expect("who reads the log has a file for it");
+        let journal =
+            self.journal.as_mut().expect("the journal is open while a reader is attached");
         let bytes_before = journal.increment_bytes();
         match journal.begin_increment(&head(point, history)) {
             Ok(number) => {
@@ -504,7 +509,7 @@ impl Writer {
         }
     }
 
-    /// Puts a complete base in its place. Gives the files that are to be removed.
+    /// Installs a complete base. Returns the obsolete files.
     pub(super) fn install(
         &mut self,
         base: Part,
@@ -525,7 +530,7 @@ impl Writer {
         Ok(removable)
     }
 
-    /// Gives up an increment whose base did not come about.
+    /// Discards a provisional increment whose base failed.
     pub(super) fn abandon(&mut self) {
         if self.is_provisional() {
             tracing::info!("Removing the temp incr aof file in the background");
@@ -534,7 +539,7 @@ impl Writer {
         }
     }
 
-    /// Ends the log, at this offset: `appendonly` is `no` from now on.
+    /// Flushes up to this offset and closes the AOF, for `appendonly no`.
     pub(super) fn end_log(&mut self, at: ReplOffset) {
         self.flush(at);
         self.reader = None;
@@ -554,7 +559,8 @@ impl Writer {
         self.count_bytes();
     }
 
-    /// Writes the log up to an offset that it had when this was ordered. Whether it is in the file.
+    /// Writes the log up to `at`, its offset when the task was queued. Returns whether all of it
+    /// was written.
     fn write_all_to(&mut self, at: ReplOffset) -> bool {
         let settings = self.node.live.load().settings.clone();
         while self.write_to(at, clock::unix_now(), &settings) {}
@@ -562,20 +568,20 @@ impl Writer {
         is_there && self.pending.is_empty()
     }
 
-    /// The same, and makes it durable.
+    /// Writes the log up to `at` and fsyncs it.
     pub(super) fn flush(&mut self, at: ReplOffset) -> bool {
         self.write_all_to(at) && (!self.has_unsynced || self.sync())
     }
 
-    /// Says where the log ends, so that the node can go on there as a replica, or its replicas can. Nothing
-    /// is executed any more.
+    /// Records the final position, so that this node or its replicas can partially resync after a
+    /// restart. Command execution has stopped.
     fn write_position(&mut self) -> bool {
         let point = self.node.replication.point().filter(|_| self.node.replication.is_shared());
         let (Some(point), Some(journal)) = (point, &mut self.journal) else { return true };
         journal.append(line_of(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
     }
 
-    /// Ends the thread.
+    /// Flushes the AOF and stops the thread.
     pub(super) fn end(&mut self, at: ReplOffset) {
         if self.reader.is_some() && !(self.flush(at) && self.write_position()) {
             tracing::error!("the end of the AOF could not be written");

@@ -1,9 +1,9 @@
-//! Snapshots: the data set as it was at one instant, made into an RDB stream while writes go on.
+//! Point-in-time snapshots, encoded as an RDB stream while writes continue.
 //!
-//! A snapshot begins in the worker barrier, where it is tied to an offset of the log. A thread then
-//! walks the keyspace and encodes. Whoever is about to change what the walk has not reached encodes it
-//! first, apart; that joins the stream whenever the walk hands on what it has. Replicas
-//! (`replication`), files (`save`) and the append-only file all take their data sets from here.
+//! A snapshot starts inside the worker barrier, which ties it to a log offset. A thread then walks
+//! and encodes the keyspace. Before changing an entry that the walk has not reached, a writer
+//! encodes it into a side buffer, which the walk merges into the stream. Used for full syncs
+//! (`replication`), RDB files (`save`) and AOF bases.
 
 mod save;
 
@@ -30,24 +30,24 @@ pub(crate) use save::{
     SaveError, Saving, Target, begin_save, begin_save_of, remove_remains, temporary_name,
 };
 
-/// How much is encoded before it is handed on.
+/// Target size of an output chunk.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Entries walked between two looks at the barrier: a fraction of a millisecond.
+/// Entries walked between barrier checks: a fraction of a millisecond.
 const WALK_ENTRIES: usize = 128;
-/// The same while every key is to take time (`rdb-key-save-delay`).
+/// Entries per step when `rdb-key-save-delay` is set.
 const WALK_ENTRIES_SLOWLY: usize = 8;
-/// Places for what comes ahead of the walk: who finds one taken uses the next. Threads of other
-/// snapshots bring much, and may have to wait for a processor while they hold one.
+/// Number of side buffers for entries encoded ahead of the walk; a writer takes the first unlocked
+/// one. Other snapshots' threads add a lot of data, and may be preempted while holding one.
 const PLACES_AHEAD: usize = 4;
-/// A place with so much is emptied: somebody who is about to write waits while it grows.
+/// Size at which a side buffer is rotated, since growing it stalls a writer.
 const PLACE_BYTES: usize = 64 << 10;
-/// The longest sleep of a slow walk: how soon it notices that it is to end.
+/// Maximum single sleep of a delayed walk. Bounds the cancellation latency.
 const NAP: Duration = Duration::from_millis(20);
 
-/// How far a snapshot has come.
+/// Progress counters of a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Keys that there are to write.
+    /// Total keys to write.
     pub(crate) keys_total: AtomicU64,
     /// Keys written.
     pub(crate) keys: AtomicU64,
@@ -57,36 +57,36 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Has the snapshot end without a result.
+    /// Cancels the snapshot.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// How much of it is done, of 1.
+    /// The fraction done, from 0 to 1.
     pub(crate) fn share(&self) -> f64 {
         let total = self.keys_total.load(Ordering::Relaxed).max(1);
         (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
     }
 
-    /// Whether it was told to end.
+    /// Whether the snapshot was cancelled.
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed)
     }
 }
 
-/// What a snapshot needs that takes time to get, before the barrier.
+/// The slow part of snapshot setup, done before entering the barrier.
 pub(crate) struct Prepared {
     node: Arc<Node>,
     participant: Participant,
     preamble: Preamble,
     form: Form,
     progress: Arc<Progress>,
-    /// The slots that it holds, ascending; all if none.
+    /// The slots to include, ascending; `None` for all.
     slots: Option<Arc<[Slot]>>,
 }
 
 impl Prepared {
-    /// As the settings say; `progress` will tell how far it is.
+    /// Prepares a snapshot with the current settings.
     pub(crate) fn new(node: &Arc<Node>, progress: Arc<Progress>) -> Prepared {
         let live = node.live.load();
         let settings = &live.settings;
@@ -107,18 +107,18 @@ impl Prepared {
         Prepared { node: node.clone(), participant, preamble, form, progress, slots: None }
     }
 
-    /// Has hashes with fields that end written in the form of whoever reads them.
+    /// Sets the RDB dialect used for hashes with field TTLs.
     pub(crate) fn set_dialect(&mut self, dialect: Dialect) {
         self.form.dialect = dialect;
     }
 
-    /// Says that a log of commands goes on after the data set.
+    /// Marks the snapshot as an AOF base.
     pub(crate) fn set_log_base(&mut self) {
         self.preamble.is_log_base = true;
     }
 
-    /// The whole stream of a data set without keys, with functions or without. The caller is inside an action of
-    /// the barrier; `point` is where the log is.
+    /// Returns a complete RDB with no keys, optionally with functions. Call inside a barrier
+    /// action; `point` is the log position.
     pub(crate) fn without_keys(&mut self, point: StreamPoint, with_functions: bool) -> Vec<u8> {
         self.preamble.stream = Some(StreamAux { id: point.id, offset: point.offset, db: point.db });
         let mut writer = Writer::new(&self.preamble, self.form);
@@ -128,7 +128,7 @@ impl Prepared {
         [writer.take(), writer.finish()].concat()
     }
 
-    /// Begins the snapshot. The caller is inside an action of the barrier; `point` is where the log is.
+    /// Starts the snapshot. Call inside a barrier action; `point` is the log position.
     pub(crate) fn begin(mut self, point: Option<StreamPoint>) -> Snapshot {
         let keyspace = self.node.keyspace;
         self.preamble.stream =
@@ -157,15 +157,15 @@ impl Prepared {
     }
 }
 
-/// In which shard's history the data stand: the newest epoch in them decides who is ahead when all
-/// nodes of the shard were restarted.
+/// Auxiliary field with the data's shard and epoch. After a whole shard restarts, the newest epoch
+/// determines which node is ahead.
 const HISTORY: &str = "slotward-history";
 
 fn history_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
     (HISTORY, format!("{shard} {epoch}"))
 }
 
-/// What a file says of the history it stands in.
+/// Parses the shard and epoch from the auxiliary fields.
 pub(crate) fn history_of(more: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
     let (shard, epoch) = more.get(HISTORY)?.split_once(' ')?;
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
@@ -175,19 +175,21 @@ fn dialect(settings: &Settings) -> Dialect {
     if settings.rdb_dialect == "valkey" { Dialect::Valkey } else { Dialect::Redis }
 }
 
-/// Takes entries from the walk, and from those who are about to change them.
+/// Receives entries from the walk, and from writers about to change them.
 struct Sink {
     writer: Mutex<Writer>,
-    /// What the walk found in its present turn, under locks of slots: the rest of the work comes after them.
+    /// Entries encoded under slot locks in the current step. Further processing happens after
+    /// unlocking.
     walked: Mutex<Section>,
-    /// What came ahead of the walk: never compressed, since it may become much.
+    /// Side buffers for entries encoded ahead of the walk. Uncompressed, since the volume can be
+    /// high.
     ahead: [Mutex<Section>; PLACES_AHEAD],
-    /// What such places held when they were full.
+    /// Full side buffers awaiting output.
     full: Mutex<Vec<Section>>,
-    /// Large values, frozen where they were delivered: the walk writes them without a slot.
+    /// Large values, frozen on delivery so that the walk can encode them without a slot lock.
     large: Mutex<Vec<LargeEntry>>,
     progress: Arc<Progress>,
-    /// Hears how much waits in `ahead`.
+    /// Tracks the bytes in side buffers, for backpressure.
     pressure: Arc<Pressure>,
     /// Keys of other slots are left out.
     slots: Option<Arc<[Slot]>>,
@@ -229,7 +231,7 @@ impl Drop for Sink {
 }
 
 impl Sink {
-    /// Whether an entry is not to be written now: it is left out, or takes long and is frozen for later.
+    /// Returns `true` if the entry is filtered out, or is large and was frozen for later.
     fn put_off(&self, db: DbIndex, entry: &EntryRef<'_>) -> bool {
         if self
             .slots
@@ -244,7 +246,7 @@ impl Sink {
         true
     }
 
-    /// What was encoded, if it is enough for a chunk. The rest waits for more.
+    /// Returns the encoded bytes once they fill a chunk.
     fn next_chunk(&self) -> Option<Vec<u8>> {
         let mut writer = self.writer.lock();
         writer.append(&mut self.walked.lock());
@@ -256,14 +258,14 @@ impl Sink {
         Some(writer.take())
     }
 
-    /// To be called when nothing is delivered any more: the last chunks get what is left in the places.
+    /// Queues the remaining side buffers for output. Call after deliveries have stopped.
     fn end_ahead(&self) {
         let rest = self.ahead.iter().map(|place| place.lock().take());
         self.full.lock().extend(rest);
     }
 }
 
-/// A snapshot that has begun.
+/// A snapshot in progress.
 pub(crate) struct Snapshot {
     node: Arc<Node>,
     participant: Participant,
@@ -273,11 +275,11 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Walks to the end and hands on the stream piece by piece; gives how many bytes it has. To be
-    /// called on a thread that does nothing else.
+    /// Walks the keyspace, passing each chunk to `emit`. Returns the total size. Call on a
+    /// dedicated thread.
     ///
     /// # Errors
-    /// What `hand_on` gave, or that it was stopped.
+    /// If `emit` fails or the snapshot is cancelled.
     pub(crate) fn walk(
         self,
         mut hand_on: impl FnMut(Vec<u8>) -> io::Result<()>,
@@ -309,7 +311,7 @@ impl Snapshot {
                 self.dawdle(Duration::from_micros(delay_us as u64 * more));
             }
             if self.progress.is_stopped() {
-                return Err(io::Error::other("it was stopped"));
+                return Err(io::Error::other("the snapshot was cancelled"));
             }
             if walked == WalkStep::All {
                 break;
@@ -337,7 +339,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Whoever wants that no longer does not wait for its end: there is no child to be killed.
+    /// Sleeps for `rdb-key-save-delay`. Interruptible, since there is no child process to kill.
     fn dawdle(&self, mut left: Duration) {
         let is_wanted = || {
             self.node.live.load().settings.rdb_key_save_delay > 0 && !self.node.shutdown.has_begun()

@@ -1,4 +1,4 @@
-//! A snapshot that becomes a file.
+//! Writes a snapshot to a file.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,53 +11,53 @@ use super::{Prepared, Progress, Snapshot};
 use crate::node::Node;
 use crate::platform::threads::{Courtesy, keep_to, stand_back};
 
-/// Chunks that the disk may be behind the walk; then the walk waits for it.
+/// Chunks queued for the disk before the walk blocks.
 const CHUNKS_AHEAD: usize = 8;
-/// What is written is made durable in steps of this size, so that the last step is short.
+/// Bytes between incremental fsyncs, which keep the final one short.
 const SYNC_BYTES: usize = 32 << 20;
-/// Written at a time: the system does not interrupt itself in that.
+/// Bytes per write call. Small, because the kernel may not preempt a write.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Where a snapshot goes.
+/// The destination of a snapshot.
 pub(crate) struct Target {
-    /// The folder.
+    /// The directory.
     pub(crate) disk: Arc<dyn Disk>,
-    /// The file in it; an older one stays until the new one is complete and durable.
+    /// The file name. An existing file stays until the new one is complete and durable.
     pub(crate) name: String,
-    /// Whether a log of commands goes on after it.
+    /// Whether the file is an AOF base.
     pub(crate) is_log_base: bool,
-    /// Tells how far it is, and has it stopped.
+    /// Progress counters and the cancellation flag.
     pub(crate) progress: Arc<Progress>,
 }
 
-/// Why there is no new file.
+/// The reason a save failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaveError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// Somebody did not want it any more.
-    #[error("it was stopped")]
+    /// The save was cancelled.
+    #[error("the snapshot was cancelled")]
     Stopped,
 }
 
-/// A snapshot on its way into a file.
+/// A save that has started.
 pub(crate) struct Saving<T> {
-    /// What `at_start` gave.
+    /// The return value of `at_start`.
     pub(crate) at_start: T,
-    /// What becomes of it.
+    /// The handle for awaiting the result.
     pub(crate) running: Running,
 }
 
-/// A file that is being written. Dropped, it ends without one.
+/// Handle to a running save. Dropping it cancels the save.
 pub(crate) struct Running {
     progress: Arc<Progress>,
     outcome: oneshot::Receiver<Result<u64, SaveError>>,
 }
 
 impl Running {
-    /// Waits for the end; gives how many bytes were written.
+    /// Waits for completion and returns the number of bytes written.
     pub(crate) async fn finish(mut self) -> Result<u64, SaveError> {
-        let gone = || SaveError::Io(io::Error::other("the thread that writes it ended"));
+        let gone = || SaveError::Io(io::Error::other("the snapshot thread exited"));
         (&mut self.outcome).await.map_err(|_| gone())?
     }
 }
@@ -68,8 +68,8 @@ impl Drop for Running {
     }
 }
 
-/// Begins a snapshot of this instant into a file. `at_start` runs in that instant, inside the worker
-/// barrier: it notes an offset, or lets a log go on in another file. It must be quick.
+/// Starts saving a snapshot. `at_start` runs inside the worker barrier at the snapshot's instant,
+/// e.g. to record an offset or rotate the AOF. It must be quick.
 pub(crate) async fn begin_save<T>(
     node: &Arc<Node>,
     target: Target,
@@ -78,7 +78,7 @@ pub(crate) async fn begin_save<T>(
     begin_save_of(node, target, None, at_start).await
 }
 
-/// The same for the keys of some slots (ascending), or of all.
+/// Like [`begin_save`], optionally limited to `slots` (ascending).
 pub(crate) async fn begin_save_of<T>(
     node: &Arc<Node>,
     target: Target,
@@ -93,7 +93,7 @@ pub(crate) async fn begin_save_of<T>(
     let (snapshot, at_start) = node
         .barrier
         .run(|| {
-            // Who loads a log's base goes on with that log, not with a master's.
+            // An AOF base is followed by its increments, not by a master's stream.
             let point =
                 if target.is_log_base || is_partial { None } else { node.replication.point() };
             (prepared.begin(point), at_start())
@@ -108,7 +108,7 @@ pub(crate) async fn begin_save_of<T>(
         if target.is_log_base { &settings.aof_rewrite_cpulist } else { &settings.bgsave_cpulist }
             .clone();
     std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-        // The thread that writes does as this one.
+        // The disk thread inherits this priority and affinity.
         stand_back();
         keep_to(&processors);
         let written =
@@ -116,24 +116,24 @@ pub(crate) async fn begin_save_of<T>(
                 true => SaveError::Stopped,
                 false => SaveError::Io(error),
             });
-        // Who dropped its end does not want to know.
+        // The receiver is gone if the save was cancelled.
         let _unwanted = tell.send(written);
     })?;
     Ok(Saving { at_start, running: Running { progress, outcome } })
 }
 
-/// What files are called on their way, by the node's port.
+/// The prefix of this node's temporary files.
 fn temporary_prefix(port: u16) -> String {
     format!("temp-{port}-")
 }
 
-/// A name for a file on its way, which [`remove_remains`] knows.
+/// A unique temporary file name that [`remove_temp_files`] recognizes.
 pub(crate) fn temporary_name(port: u16) -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("{}{}.rdb", temporary_prefix(port), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Removes what an earlier run of this node left half written.
+/// Removes temporary files left by an earlier run of this node.
 pub(crate) fn remove_remains(disk: &dyn Disk, port: u16) -> io::Result<()> {
     let prefix = temporary_prefix(port);
     for name in disk.names()?.iter().filter(|name| name.starts_with(&prefix)) {
@@ -153,8 +153,9 @@ fn write(snapshot: Snapshot, target: &Target, temporary: &str) -> io::Result<u64
         chunks.send(chunk).map_err(|_| io::Error::other("the file can no longer be written"))
     });
     drop(chunks);
-    let file = writer.join().map_err(|_| io::Error::other("the thread that writes panicked"))?;
-    // If both failed, the disk was the reason.
+    let file =
+        writer.join().map_err(|_| io::Error::other("the snapshot writer thread panicked"))?;
+    // If both failed, the disk error is the cause.
     let file = file?;
     let bytes = walked?;
     file.commit(&target.name)?;

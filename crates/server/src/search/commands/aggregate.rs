@@ -1,4 +1,4 @@
-//! `FT.AGGREGATE`: rows from the index or from all masters, through the steps.
+//! `FT.AGGREGATE`: runs rows from the local index or from all masters through the pipeline.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,24 +20,24 @@ use super::warnings::Warnings;
 use super::{cursors, find};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// Rows that go through the steps before others have their turns.
+/// Rows processed per time slice.
 const ROWS_AT_ONCE: u32 = 256;
 
-/// An aggregation on its way. It works only as far as rows are asked for, so a cursor can put it aside.
+/// A running aggregation. It is evaluated lazily, so a cursor can suspend it.
 pub(super) struct Pipeline {
-    /// `None` when all documents have been looked at.
+    /// `None` once all documents have been read.
     looking: Option<Looking>,
-    /// `None` when all rows have come out.
+    /// `None` once all rows have been produced.
     steps: Option<Aggregation>,
     lines: Lines,
-    /// How many rows there were before a `LIMIT`, if that is known.
+    /// The row count before `LIMIT`, if known.
     total: Option<u64>,
     pub(super) warnings: Warnings,
     spent: Spent,
 }
 
 impl Pipeline {
-    /// Of steps that have all their rows.
+    /// Creates a pipeline whose steps already have all their input.
     pub(super) fn new(steps: Option<Aggregation>, lines: Lines) -> Pipeline {
         let (warnings, spent) = Default::default();
         Pipeline { looking: None, steps, lines, total: None, warnings, spent }
@@ -48,26 +48,27 @@ impl Pipeline {
         self.steps.is_none() && self.lines.len() == 0
     }
 
-    /// Writes rows that have come out, of which there are so many in all.
+    /// Writes a reply with these rows and the total row count.
     pub(super) fn reply(&self, reply: &mut Reply, lines: &[Line], total: u64) {
         lines::reply(reply, lines, total, self.warnings, self.lines.form);
     }
 
-    /// All rows. If the time runs out, they are made of the documents that were found by then.
+    /// Returns all rows. On timeout, they are computed from the documents found so far.
     pub(super) async fn all(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<Line>, CmdError> {
         self.look(call, usize::MAX).await?;
         self.looking = None;
         self.next(call, usize::MAX).await
     }
 
-    /// So many rows. There are fewer at the end, and if the time runs out: the next call goes on then.
+    /// Returns `count` rows, or fewer at the end or on timeout. After a timeout, the next call
+    /// resumes.
     pub(super) async fn next(
         &mut self,
         call: &mut NodeCall<'_>,
         count: usize,
     ) -> Result<Vec<Line>, CmdError> {
         self.look(call, count).await?;
-        // One more than is wanted shows that there are more.
+        // Produce one extra row to detect whether more follow.
         while let (None, Some(steps)) = (&self.looking, &mut self.steps)
             && self.lines.len() <= count
         {
@@ -83,10 +84,11 @@ impl Pipeline {
         Ok(self.lines.take(count))
     }
 
-    /// Takes documents through the steps until more than so many rows have come out, or the time is over.
+    /// Feeds documents through the steps until more than `count` rows are ready or the query times
+    /// out.
     async fn look(&mut self, call: &mut NodeCall<'_>, count: usize) -> CommandResult {
         let Some(mut looking) = self.looking.take() else { return Ok(()) };
-        let mut steps = self.steps.take().expect("steps last longer than the search");
+        let mut steps = self.steps.take().expect("the steps outlive the query");
         looking.begin_time();
         while looking.can_go_on() && steps.wants_more() && self.lines.len() <= count {
             (looking, steps) = collect(call, looking, steps).await?;
@@ -99,19 +101,19 @@ impl Pipeline {
     }
 }
 
-/// What a master has made of its documents for an `FT.AGGREGATE`: see [`Aggregation::into_part`].
+/// One master's partial result of `FT.AGGREGATE`: see [`Aggregation::into_part`].
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Share {
-    /// How many rows it had before it cut some off.
+    /// The row count before truncation.
     pub(super) total: u64,
-    /// Rows, as [`Row::write`] has them.
+    /// Rows encoded by [`Row::write`].
     #[serde(with = "super::wire::bytes")]
     pub(super) rows: Vec<u8>,
     /// `LOAD *`: all fields of each row's document.
     pub(super) fields: Vec<Fields>,
     pub(super) warnings: Warnings,
     pub(super) profile: Option<Profile>,
-    /// Why there is no answer, such as an expression that cannot be evaluated. To ask again would not help.
+    /// A non-retryable error, such as an expression that cannot be evaluated.
     pub(super) error: Option<String>,
 }
 
@@ -126,7 +128,7 @@ fn parse(
     AggregateRequest::parse(&words, &definition, settings, search.seed()).map_err(refusal)
 }
 
-/// Begins to look for the documents of an aggregation.
+/// Starts the query that feeds an aggregation.
 async fn begin(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
@@ -143,7 +145,8 @@ async fn begin(
     });
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
-    // A cursor is for long answers, and a share of one is made at once: only memory limits that.
+    // Cursors are for large results, and a shard computes its part in one go, so by default only
+    // memory limits it.
     let is_whole_cursor = slots.is_some() && request.cursor.is_some();
     let usual = if is_whole_cursor { 0 } else { call.live.settings.search_timeout };
     let how = (request.options.dialect, request.options.timeout_ms.unwrap_or(usual));
@@ -153,7 +156,7 @@ async fn begin(
 impl Part for Share {
     const KIND: &'static str = "steps";
 
-    /// Takes the documents that this node has in these slots through the first steps.
+    /// Runs the shard-local steps over this node's documents in the requested slots.
     async fn find(call: &mut NodeCall<'_>, asked: Asked<'_>) -> Result<Share, CmdError> {
         let share = make_share(call, asked).await;
         Ok(share
@@ -171,7 +174,7 @@ async fn make_share(
     let mut looking = begin(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_part();
-    // Each master gives its share of what an answer may have.
+    // Split the reply size limit evenly among the masters.
     let masters = call.node.slot_map.load().topology().shards.len().max(1);
     let (bytes_max, mut field_bytes) = (call.live.data.string_bytes_max / masters, 0);
     let mut has_rows = true;
@@ -188,7 +191,7 @@ async fn make_share(
         }
         for row in rows {
             if let Some(locator) = row.locator.filter(|_| loads_all) {
-                // Its document may have gone meanwhile.
+                // The document may have been deleted meanwhile.
                 let Some(fields) = fields_of(call, index, locator, dialect).await else { continue };
                 let each = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
                 field_bytes += each.sum::<usize>();
@@ -216,7 +219,7 @@ pub(super) async fn aggregate(call: &mut NodeCall<'_>) -> CommandResult {
     run(call, index, words, false).await
 }
 
-/// Answers an aggregation, and says how long it has taken if somebody wants to know.
+/// Runs an aggregation and writes the reply, with a profile if requested.
 pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
@@ -256,14 +259,14 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Puts the rows of all masters together for the other steps.
+/// Merges the rows of all masters for the remaining steps.
 async fn merge(
     call: &mut NodeCall<'_>,
     request: AggregateRequest,
     mut lines: Lines,
     shares: Vec<Share>,
 ) -> Result<Pipeline, CmdError> {
-    const STRANGE: &str = "ERR Another node has answered in a form that is not known here";
+    const STRANGE: &str = "ERR Another node replied in an unknown format";
     let (loads_all, mut warnings, mut total) = (loads_all(&request), Warnings::default(), 0);
     let mut steps = request.aggregation.into_whole();
     for share in shares {
@@ -288,7 +291,7 @@ async fn merge(
             }
         }
     }
-    // Of rows that are sorted and not grouped, each master has sent its first ones only.
+    // For sorted, ungrouped rows, each master sent only its top rows.
     let total = (total > 0 && !steps.is_grouped()).then_some(total);
     Ok(Pipeline { total, warnings, ..Pipeline::new(Some(steps), lines) })
 }

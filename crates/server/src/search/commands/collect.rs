@@ -1,4 +1,5 @@
-//! Takes the documents of a query to what sorts or groups them: on the worker first, then on a query thread.
+//! Feeds a query's matches to a collector that sorts or groups them: first on the worker, then on a
+//! query thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,14 +12,16 @@ use super::super::execution::{Looking, refusal};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
 
-/// A query that takes longer leaves its worker. For shorter ones, to go and to come back would be much of their time.
+/// Queries that run longer move to a query thread. For shorter ones, the handoff would dominate.
 const LONG: Duration = Duration::from_micros(250);
-/// So often in a row a query thread finds a slot taken before it gives the query back. Most are free again at once.
+/// Consecutive failed slot locks before a query thread returns the query to its worker. Most locks
+/// are released quickly.
 const TRIES_MAX: u32 = 16;
 
-/// What takes in the documents that a query finds.
+/// A consumer of a query's matches.
 pub(super) trait Collector: Send + 'static {
-    /// Empties the batch. Says whether it wants more, and its caller has nothing to do before.
+    /// Drains the batch. Returns true if it wants more and has no output for the caller to handle
+    /// first.
     fn take(&mut self, batch: &mut Batch) -> Result<bool, SearchError>;
 }
 
@@ -36,20 +39,20 @@ impl Collector for Aggregation {
     }
 }
 
-/// A query with its collector: all that another thread needs of it.
+/// A query and its collector: the state sent to a query thread.
 struct Collection<C> {
     search: Arc<Search>,
     looking: Looking,
     batch: Batch,
     collector: C,
-    /// Whether to look for more.
+    /// Whether to fetch more matches.
     goes_on: Result<bool, SearchError>,
-    /// How many stretches in a row have ended at a slot that was taken.
+    /// Consecutive time slices that ended at a locked slot.
     tries: u32,
 }
 
 impl<C: Collector> Collection<C> {
-    /// Hands over what was found.
+    /// Passes the batch to the collector.
     fn hand_over(&mut self) {
         let wants_more = self.collector.take(&mut self.batch);
         self.goes_on = wants_more.map(|wants_more| wants_more && self.looking.can_go_on());
@@ -59,7 +62,7 @@ impl<C: Collector> Collection<C> {
         matches!(self.goes_on, Ok(true))
     }
 
-    /// A stretch on a query thread. Says whether there is more to do there.
+    /// Runs one time slice on a query thread. Returns whether to continue there.
     fn stretch(&mut self, participant: &Participant) -> bool {
         let was_free = self.looking.try_step(&self.search, participant, &mut self.batch);
         self.tries = if was_free { 0 } else { self.tries + 1 };
@@ -70,10 +73,10 @@ impl<C: Collector> Collection<C> {
     }
 }
 
-/// Tells long queries from short ones.
+/// Detects long-running queries.
 struct Pace {
     begun: Instant,
-    /// When the last stretch ended, and the progress then.
+    /// The end of the last time slice, and the progress at that point.
     last: (Instant, f64),
 }
 
@@ -82,8 +85,8 @@ impl Pace {
         Pace { begun: now, last: (now, 0.0) }
     }
 
-    /// Whether the query has taken long, or will at the pace of its last stretch. The first one says little: it has to
-    /// keep documents that later ones only count.
+    /// Whether the query is long already, or will be at the rate of its last time slice. The first
+    /// slice is not representative: it stores documents that later ones only count.
     fn is_long(&mut self, now: Instant, progress: f64) -> bool {
         let (at, before) = std::mem::replace(&mut self.last, (now, progress));
         let left = || (now - at).as_secs_f64() * (1.0 - progress) / (progress - before);
@@ -92,10 +95,11 @@ impl Pace {
     }
 }
 
-/// Gives documents to the collector, for as long as it wants more and the query [can go on](Looking::can_go_on).
+/// Feeds documents to the collector while it wants more and the query [can
+/// continue](RunningQuery::can_continue).
 ///
-/// Only a worker can wait for a slot, so a query comes back to it for that. One in a transaction or a script never
-/// leaves: all others wait for it anyway.
+/// Only a worker can wait for a slot, so the query returns to it for that. A query in a transaction
+/// or script stays on the worker, since it blocks other clients anyway.
 pub(super) async fn collect<C: Collector>(
     call: &mut NodeCall<'_>,
     looking: Looking,
@@ -104,7 +108,7 @@ pub(super) async fn collect<C: Collector>(
     let (search, batch) = (call.node.search.clone(), Batch::default());
     let mut all = Collection { search, looking, batch, collector, goes_on: Ok(true), tries: 0 };
     let mut pace = Pace::new(Instant::now());
-    // The batch learns at once whether rows are wanted at all.
+    // Let the collector indicate up front whether it needs rows at all.
     all.hand_over();
     while all.goes_on() {
         all.looking.step(call, &mut all.batch).await;
@@ -125,7 +129,8 @@ pub(super) async fn collect<C: Collector>(
 mod tests {
     use super::*;
 
-    /// After which stretch a query counts as long. Each has its microseconds, and the progress at its end.
+    /// Returns the time slice after which a query counts as long. Each slice is its microseconds
+    /// and the progress at its end.
     fn long_after(stretches: &[(u64, f64)]) -> Option<usize> {
         let mut now = Instant::now();
         let mut pace = Pace::new(now);

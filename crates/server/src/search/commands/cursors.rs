@@ -1,4 +1,4 @@
-//! `WITHCURSOR` and `FT.CURSOR`: aggregations that are put aside until their client reads on.
+//! `WITHCURSOR` and `FT.CURSOR`: aggregations that are suspended between reads.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,21 +13,22 @@ use super::find;
 use super::settings::check_time;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// Rows that a cursor gives at once, unless it is told how many.
+/// Default number of rows per read.
 const ROWS: usize = 1000;
-/// How long a cursor is kept without being read, and at most.
+/// Default and maximum idle timeout of a cursor.
 const IDLE_MAX: Duration = Duration::from_secs(300);
-/// Cursors of an index at a time.
+/// Maximum number of open cursors per index.
 const CURSORS_MAX: usize = 128;
 
-/// The cursors of a node. One that is being read is not among them.
+/// A node's idle cursors. A cursor is taken out while it is being read.
 #[derive(Default)]
 pub(crate) struct Cursors(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
     cursors: BTreeMap<u64, Cursor>,
-    /// Numbers that clients cannot guess would not help them: whoever may read the index may ask it.
+    /// The last cursor ID. IDs need not be unguessable: a client that may read the cursor may also
+    /// query its index.
     last: u64,
 }
 
@@ -40,20 +41,21 @@ struct Cursor {
 }
 
 impl Cursors {
-    /// Forgets those that nobody has read for too long. Their indexes keep old documents for them. Tells how many went.
+    /// Removes cursors past their idle timeout, since they pin old documents in their indexes.
+    /// Returns the number removed.
     pub(crate) fn tidy(&self) -> usize {
         let is_over = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
         let over: Vec<_> = self.0.lock().cursors.extract_if(.., is_over).collect();
         over.len()
     }
 
-    /// Takes those of an index away. Each keeps it in memory.
+    /// Removes an index's cursors, each of which keeps it alive.
     pub(crate) fn take_all(&self, index: &[u8]) -> impl Send + use<> {
         let is_its = |_: &u64, cursor: &mut Cursor| *cursor.index == *index;
         self.0.lock().cursors.extract_if(.., is_its).collect::<Vec<_>>()
     }
 
-    /// How many there are, and how many of this index.
+    /// Returns the total number of cursors and the number for this index.
     pub(super) fn count(&self, index: &[u8]) -> (usize, usize) {
         self.tidy();
         let kept = self.0.lock();
@@ -61,7 +63,7 @@ impl Cursors {
         (kept.cursors.len(), own.count())
     }
 
-    /// Keeps the rest of an answer. Gives the number under which it can be read.
+    /// Stores the rest of a result as a cursor and returns its ID.
     pub(super) fn keep(
         &self,
         index: &SearchIndex,
@@ -92,7 +94,7 @@ impl Cursors {
     }
 }
 
-/// Answers with the first rows, and with the cursor for the others.
+/// Replies with the first page and a cursor for the rest.
 pub(super) async fn open(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
@@ -106,7 +108,8 @@ pub(super) async fn open(
     Ok(())
 }
 
-/// Writes the reply up to the cursor's number. Says whether the cursor stays: as in Redis, it does after each full page.
+/// Writes the reply except for the cursor ID. Returns whether the cursor stays open; as in Redis,
+/// it does after every full page.
 async fn reply_rows(
     call: &mut NodeCall<'_>,
     from: &mut Pipeline,

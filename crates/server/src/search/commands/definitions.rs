@@ -1,7 +1,7 @@
 //! `FT.CREATE`, `ALTER`, `DROPINDEX` and aliases.
 //!
-//! They run in the worker barrier, so that the log has them where they took place among the writes. In a cluster the
-//! sentinels keep the definitions, and all nodes have the same.
+//! They run in the worker barrier, so they are logged in the right order relative to writes. In a
+//! cluster, the sentinels store the definitions for all nodes.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
 
-/// Changes the definitions: here, or in a cluster on all nodes. There the client is answered once the sentinels have
-/// them.
+/// Changes the definitions, locally or cluster-wide. In a cluster, the client gets its reply once
+/// the sentinels have committed the change.
 pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandResult {
     match *change {
         // A new index hides an alias of the same name.
@@ -84,7 +84,7 @@ pub(super) fn create(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult 
     Ok(())
 }
 
-/// A path that cannot be read would never lead to anything.
+/// Rejects invalid JSONPaths, which could never match.
 fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchError> {
     if definition.key_type == KeyType::Hash {
         return Ok(());
@@ -136,7 +136,7 @@ pub(super) async fn drop_index(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT.DROP name [KEEPDOCS]`, which older clients send.
 pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResult {
-    // They say an empty word for no option.
+    // Those clients send an empty argument for no option.
     let keeps = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
     remove_index(call, !keeps).await
 }
@@ -150,7 +150,7 @@ pub(super) async fn drop_with_documents_if_there(call: &mut NodeCall<'_>) -> Com
     Ok(())
 }
 
-/// Whether this word follows the index's name. No other may.
+/// Whether this option follows the index name. Any other argument is an error.
 fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
     match call.argv.len() {
         2 => Ok(false),
@@ -173,7 +173,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
-    // The name may belong to an index of other keys by now.
+    // The name may now belong to an index with different prefixes.
     let check_same = || match node.search.find(&index.name) {
         Some(now) if now.definition().prefixes != index.definition().prefixes => {
             Err(no_index(&name))
@@ -195,7 +195,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         false => node.barrier.run(remove).await?,
     }
     call.effects.changed(1);
-    // Replicas and files have lost the documents one by one.
+    // Document deletions were already propagated individually.
     call.effects.propagate([&b"FT._DROPINDEXIFX"[..], &index.name]);
     call.reply.ok();
     Ok(())
@@ -211,7 +211,7 @@ pub(super) fn drop_if_there(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Removes indexes that were to be `TEMPORARY` and that nobody has used for so long. To be called now and then.
+/// Drops `TEMPORARY` indexes that have passed their idle timeout. Call periodically.
 pub(crate) async fn drop_unused(node: &Arc<Node>) {
     let word = node.role.load();
     let may_write = word.is_master() && node.role.holds_lease(word);
@@ -222,7 +222,7 @@ pub(crate) async fn drop_unused(node: &Arc<Node>) {
         node.barrier
             .run(|| {
                 let command: OwnedArgs = [&b"FT._DROPINDEXIFX"[..], &name].into_iter().collect();
-                // Somebody may have removed it meanwhile.
+                // The index may have been dropped meanwhile.
                 if node.search.change(&Change::Remove(&name)).is_ok() {
                     node.replication.append(None, &[(DbIndex(0), command.as_args())]);
                 }
@@ -250,7 +250,7 @@ pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What becomes of an alias that is there already.
+/// The action to take if an alias already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WhenInUse {
     Refuse,

@@ -1,4 +1,4 @@
-//! `FT.DICT…`: lists of words.
+//! `FT.DICT…`: spellcheck dictionaries.
 
 use slotward_commands::CmdError;
 
@@ -6,7 +6,7 @@ use super::super::stored::Change;
 use super::definitions::change;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// `FT.DICTADD name word…`, and `FT.DICTDEL` with `adds` being false.
+/// `FT.DICTADD name word…`, or `FT.DICTDEL` if `adds` is false.
 pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
     let argv = call.argv;
     let mut words: Vec<&[u8]> = argv.from(2).iter().collect();

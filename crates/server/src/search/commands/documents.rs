@@ -1,6 +1,7 @@
-//! Commands of search that write documents: `FT.ADD`, `FT.DEL`, and indexes that take theirs along.
+//! Search commands that write documents: `FT.ADD`, `FT.DEL`, and dropping an index with its
+//! documents.
 //!
-//! Replicas and files get them as `HSET` and `DEL`.
+//! They are propagated to replicas and the AOF as `HSET` and `DEL`.
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::{CmdError, EventClass, Indirect};
@@ -16,17 +17,17 @@ use super::questions::{Asked, Part};
 use crate::cluster::questions::is_served;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// Documents that are deleted before other clients have their turn.
+/// Documents deleted between yields.
 const KEYS_PER_TURN: usize = 16;
 
-/// Indexes are about this one.
+/// The only indexed database.
 const DB: DbIndex = DbIndex(0);
 
 /// `FT.ADD name key score [REPLACE [PARTIAL] [NOCREATE]] [IF condition] … FIELDS field value …`
 pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
     let (argv, definition) = (call.argv, find(call, call.arg(1))?.definition());
     if definition.key_type != KeyType::Hash {
-        return Err(CmdError::text("FT.ADD writes hashes, and this index is about JSON documents"));
+        return Err(CmdError::text("FT.ADD writes hashes, but this index covers JSON documents"));
     }
     let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
     let request = AddRequest::parse(&words, &definition).map_err(refusal)?;
@@ -60,7 +61,7 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
     .await
 }
 
-/// Whether the document that is there, if any, lets the request write.
+/// Whether the request's conditions allow the write, given the existing document, if any.
 fn may_write(
     view: &mut Db<'_>,
     key: &[u8],
@@ -80,7 +81,7 @@ fn may_write(
     request.allows(definition, &document).map_err(refusal)
 }
 
-/// A node has deleted its documents of an index.
+/// Acknowledges that a node has deleted its documents of an index.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Deleted;
 
@@ -115,7 +116,7 @@ pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Removes a document as `DEL` does. Whether it was there.
+/// Deletes a document as `DEL` does. Returns whether it existed.
 async fn delete(
     call: &mut NodeCall<'_>,
     key: &[u8],
@@ -141,7 +142,7 @@ async fn delete(
     .await
 }
 
-/// Role and slot may have gone while the command waited for the slot's lock.
+/// Rechecks role and slot ownership, which may have changed while waiting for the slot lock.
 fn check_place(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
     if call.node.role.load() != call.word {
         return Err(CmdError::text("UNBLOCKED this node is not the master any more"));
@@ -157,8 +158,7 @@ fn remove(view: &mut Db<'_>, key: &[u8]) -> bool {
     view.remove(&found)
 }
 
-/// Tells replicas, files and listeners what was done to a key: events with their classes, and commands. Its slot is
-/// held.
+/// Propagates a key's writes and publishes their keyspace events. The slot must be locked.
 fn record(
     call: &mut NodeCall<'_>,
     view: &mut Db<'_>,
@@ -169,7 +169,7 @@ fn record(
         return;
     }
     call.worker.stats.changes.add(1);
-    // A key that had ended goes first: its removal must not follow the new one.
+    // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
     match &mut call.conn.propagated {
         Some(kept) => kept.extend(done.iter().map(|(.., command)| (DB, command.clone()))),

@@ -1,4 +1,4 @@
-//! What `FT.INFO` counts of an index, on one node or on all masters together.
+//! Index statistics for `FT.INFO`, per node or summed over all masters.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use super::questions::{Asked, Part};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
-/// The sizes that `FT.INFO` tells, in its order.
+/// The size fields of `FT.INFO`, in reply order.
 pub(super) const SIZES: [&str; 10] = [
     "inverted_sz_mb",
     "vector_index_sz_mb",
@@ -29,20 +29,20 @@ pub(super) const SIZES: [&str; 10] = [
 /// Bytes for each of [`SIZES`].
 fn bytes(sizes: &Sizes, keys: usize) -> [usize; SIZES.len()] {
     let Sizes { postings, vectors, documents, texts, tags, terms, shapes, .. } = *sizes;
-    // Places of words are counted with the rest of the postings.
+    // Term positions are counted as part of the posting lists.
     [postings, vectors, 0, documents, texts, keys, tags, terms, sizes.total() + keys, shapes]
 }
 
-/// The figures of an index.
+/// The statistics of an index.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Figures {
-    /// Who tells them, in a cluster.
+    /// The reporting node's ID, in a cluster.
     node: String,
     pub(super) documents: u64,
     pub(super) terms: u64,
     pub(super) records: u64,
     pub(super) bytes: [usize; SIZES.len()],
-    /// How much of the older keys it has, from 0 to 1.
+    /// Progress of the initial scan, from 0 to 1.
     pub(super) share: f64,
     pub(super) indexing_micros: u64,
     pub(super) failures: Unfit,
@@ -54,7 +54,7 @@ pub(super) struct Figures {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Unfit {
     pub(super) count: u64,
-    /// A late one: its key, and why.
+    /// The key and error of a recent failure.
     pub(super) last: Option<(Vec<u8>, String)>,
 }
 
@@ -83,7 +83,7 @@ impl Part for Figures {
 }
 
 impl Figures {
-    /// Those of this node.
+    /// This node's statistics.
     pub(super) fn of(node: &Node, index: &SearchIndex) -> Figures {
         let me = node.slot_map.load().me();
         index.look(|content| {
@@ -103,7 +103,8 @@ impl Figures {
         })
     }
 
-    /// Those of several nodes together. One that was asked twice, as slots have moved to it, counts once.
+    /// Sums the statistics of several nodes. A node that was queried twice because of a slot move
+    /// counts once.
     pub(super) fn sum(mut all: Vec<Figures>) -> Figures {
         all.sort_by(|one, other| one.node.cmp(&other.node));
         all.dedup_by(|one, other| one.node == other.node);

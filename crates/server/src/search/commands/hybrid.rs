@@ -1,4 +1,4 @@
-//! `FT.HYBRID`: a search by words and one by a vector, in one order.
+//! `FT.HYBRID`: a text search and a vector search, fused into one ranking.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,10 +23,10 @@ use super::warnings::Warnings;
 use super::{find, profile, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// What replies call the two searches.
+/// The names of the two searches in replies.
 const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
 
-/// What the search by words and the search by a vector have found.
+/// The candidates from the text search and the vector search.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Both {
     #[serde(with = "wire::candidates")]
@@ -116,7 +116,7 @@ async fn look(
         let found = search::look(call, index, (&definition, search), slots, None).await?;
         both.warnings[at] = found.warnings;
         for hit in found.hits {
-            // Its document may have gone meanwhile.
+            // The document may have been deleted meanwhile.
             let Some(candidate) = load(call, &definition, request, hit).await else { continue };
             let values = candidate.values.iter().map(|value| value.bytes().len() + 16);
             let fields = candidate.fields.iter().map(|(name, text)| name.len() + text.len() + 48);
@@ -128,7 +128,7 @@ async fn look(
     Ok(both)
 }
 
-/// Reads what the steps want of a document.
+/// Loads the document fields that the pipeline needs.
 async fn load(
     call: &mut NodeCall<'_>,
     definition: &Definition,
@@ -141,7 +141,7 @@ async fn load(
         let document = view.peek(&found)?;
         let value = |name: &[u8]| {
             let value = value_at(&key, &document, source_of(definition, name), dialect);
-            // A hash has texts only, and numbers are sorted in another way.
+            // Hash values are strings; parse numeric fields so that they sort numerically.
             let is_number = |at: usize| definition.fields[at].kind == FieldKind::Numeric;
             let number = value.number().filter(|_| definition.field(name).is_some_and(is_number));
             number.map_or(value, Value::Number)
@@ -154,7 +154,7 @@ async fn load(
         Some((values, fields.collect()))
     })
     .await?;
-    // Only the search by a vector is sorted: by distances.
+    // Only the vector search has a sort value: the distance.
     let score =
         sort.and_then(|distance| distance.number()).map_or(score, |far| request.nearness(far));
     Some(Candidate { key, score, values, fields })

@@ -10,7 +10,8 @@ use super::figures::{Figures, SIZES, Unfit};
 use super::{find, questions};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// What Redis tells of the process that collects its garbage. Here there is none: indexes sweep as they go.
+/// The fields of Redis's garbage collector statistics. Slotward has no collector: indexes are swept
+/// incrementally.
 const COLLECTOR: [&str; 7] = [
     "bytes_collected",
     "total_ms_run",
@@ -72,7 +73,7 @@ fn list<T: AsRef<[u8]>>(reply: &mut Reply, items: &[T]) {
     items.iter().for_each(|item| reply.bulk(item.as_ref()));
 }
 
-/// `FT.INFO name`. The entries stand in the order of Redis: some clients find them by their places.
+/// `FT.INFO name`. Entries are in Redis's order, because some clients read them by position.
 pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     // A transaction or a script cannot wait for other nodes.
@@ -140,7 +141,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What an index leaves out, in the words of `FT.CREATE`.
+/// The index options, as `FT.CREATE` keywords.
 fn option_names(definition: &Definition) -> Vec<&'static str> {
     let options = &definition.options;
     let texts = definition.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
@@ -179,7 +180,7 @@ fn write_definition(map: &mut Map<'_>, definition: &Definition) {
     }
 }
 
-/// A field. Clients find words without a value at the end, or in a list of their own in RESP3.
+/// Writes a field. Flags go at the end in RESP2, and in a separate list in RESP3.
 fn write_field(reply: &mut Reply, field: &Field) {
     let flags = flags(field);
     let in_list = reply.protocol() != Protocol::Resp2;

@@ -1,4 +1,4 @@
-//! Rows of an aggregation as the reply has them.
+//! The reply rows of an aggregation.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::execution::call::{CommandResult, NodeCall};
 pub(super) struct Line {
     pub(super) values: Named,
     pub(super) score: f64,
-    /// What it was sorted by, if that is wanted.
+    /// The sort key, if requested.
     pub(super) sort_key: Option<Vec<u8>>,
 }
 
 /// Names and values.
 type Named = Vec<(Arc<[u8]>, Value)>;
 
-/// What a reply has beside the values of rows.
+/// Reply format options.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Form {
     /// `FORMAT EXPAND`
@@ -37,7 +37,7 @@ pub(super) struct Form {
     with_sort_keys: bool,
 }
 
-/// All fields of a document: names and texts.
+/// All fields of a document: names and values.
 pub(super) type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// `LOAD *`: whether rows of the reply have all fields of their documents.
@@ -45,7 +45,7 @@ pub(super) fn loads_all(request: &AggregateRequest) -> bool {
     request.aggregation.loads_all() && !request.aggregation.is_grouped()
 }
 
-/// All fields of a document. `None` if it is gone.
+/// Loads all fields of a document. `None` if it was deleted.
 pub(super) async fn fields_of(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
@@ -61,18 +61,18 @@ pub(super) async fn fields_of(
     .await
 }
 
-/// Rows of the reply, as far as they are known.
+/// The reply rows produced so far.
 pub(super) struct Lines {
     names: Vec<Arc<[u8]>>,
     index: Arc<SearchIndex>,
-    /// When a row has the value of each name.
+    /// Per name: the condition for including its value.
     presences: Vec<Presence>,
     pub(super) form: Form,
-    /// The value that rows are sorted by, if the reply tells it.
+    /// The sort column, if the reply includes sort keys.
     sorted_by: Option<usize>,
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
-    /// Fields that other nodes have read already, by the rows' places.
+    /// Fields already loaded by other nodes, indexed by row locator.
     pub(super) found: Vec<Fields>,
     dialect: Dialect,
     lines: VecDeque<Line>,
@@ -102,31 +102,31 @@ impl Lines {
         }
     }
 
-    /// How many are ready.
+    /// The number of rows ready.
     pub(super) fn len(&self) -> usize {
         self.lines.len()
     }
 
-    /// Takes so many away, if there are.
+    /// Removes and returns up to `count` rows.
     pub(super) fn take(&mut self, count: usize) -> Vec<Line> {
         let taken: Vec<Line> = self.lines.drain(..count.min(self.lines.len())).collect();
         self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
         taken
     }
 
-    /// Adds one that is ready.
+    /// Appends a finished row.
     pub(super) fn push(&mut self, line: Line) -> CommandResult {
         self.bytes += bytes_of(&line);
         self.lines.push_back(line);
         if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
     }
 
-    /// Adds rows that have come out of the steps.
+    /// Appends rows produced by the pipeline.
     pub(super) async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
         for row in rows {
             let mut fields = Named::new();
             if self.loads_all {
-                // Its document may have gone meanwhile.
+                // The document may have been deleted meanwhile.
                 let Some(all) = self.all_fields(call, &row).await else { continue };
                 fields = all;
             }
@@ -138,7 +138,7 @@ impl Lines {
                 let own = own.map(|at| fields.remove(at));
                 match presence {
                     Presence::Always => line.push((name.clone(), value)),
-                    // As it was written, not as it is sorted.
+                    // Return the stored value, not its normalized sort form.
                     Presence::IfAny if own.is_some() => line.extend(own),
                     Presence::IfAny if !value.is_null() => line.push((name.clone(), value)),
                     Presence::IfAny | Presence::Never => {}
@@ -165,13 +165,13 @@ impl Lines {
     }
 }
 
-/// What a line takes, about.
+/// The approximate memory size of a row.
 fn bytes_of(line: &Line) -> usize {
     let values = line.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
     size_of::<Line>() + line.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
 }
 
-/// Writes rows of an aggregation, of which there are so many in all.
+/// Writes an aggregation reply with these rows and the total row count.
 pub(super) fn reply(
     reply: &mut Reply,
     lines: &[Line],

@@ -1,4 +1,4 @@
-//! Smaller questions: `FT.EXPLAIN`, `FT.TAGVALS`.
+//! Inspection commands: `FT.EXPLAIN`, `FT.GET`, `FT.MGET` and `FT.TAGVALS`.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
     Ok(())
 }
 
-/// `FT.MGET name key…`: the fields of documents that the index has.
+/// `FT.MGET name key…`: the fields of indexed documents.
 pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     catch_up(call, &index).await;
@@ -83,7 +83,7 @@ pub(super) async fn tag_values(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The tags that a field has on one node.
+/// A field's tag values on one node.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Tags(Vec<Vec<u8>>);
 

@@ -1,4 +1,4 @@
-//! `FT.…`: rows, and what their handlers have in common.
+//! The `FT.*` command table and helpers shared by its handlers.
 
 mod aggregate;
 mod collect;
@@ -83,7 +83,7 @@ const fn add_document(name: &'static str) -> NodeCommand {
     )
 }
 
-/// Rows of the family.
+/// The command table rows.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         command(
@@ -101,7 +101,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -5,
             WRITE,
             &[INDEX, OPTIONS, Arg::word("schema", "SCHEMA"), FIELDS],
-            "Creates an index if there is none of this name.",
+            "Creates an index unless it already exists.",
         ),
         Handler::Exclusive(|call| definitions::create(call, true)),
     ),
@@ -121,7 +121,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -6,
             WRITE,
             &[INDEX, OPTIONS, Arg::word("schema-add", "SCHEMA ADD"), FIELDS],
-            "Adds a field to an index unless it is there.",
+            "Adds a field to an index unless it already exists.",
         ),
         Handler::Exclusive(|call| definitions::alter(call, true)),
     ),
@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -2,
             Flags::WRITE,
             &[INDEX, Arg::word("delete-docs", "DD").optional()],
-            "Removes an index, and its documents if that is said.",
+            "Removes an index; with DD, also deletes its documents.",
         ),
         Handler::Async(|call| Box::pin(definitions::drop_index(call))),
     ),
@@ -141,7 +141,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -2,
             Flags::WRITE,
             &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
-            "Removes an index, and its documents unless they are to be kept.",
+            "Removes an index, and its documents unless KEEPDOCS is given.",
         ),
         Handler::Async(|call| Box::pin(definitions::drop_with_documents(call))),
     ),
@@ -151,18 +151,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -2,
             Flags::WRITE,
             &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
-            "Does what FT.DROP does, if there is an index of this name.",
+            "Like FT.DROP, but succeeds if the index does not exist.",
         ),
         Handler::Async(|call| Box::pin(definitions::drop_with_documents_if_there(call))),
     ),
     NodeCommand::new(
-        command(
-            "ft._dropindexifx",
-            -2,
-            Flags::WRITE,
-            &[INDEX],
-            "Removes an index if there is one of this name.",
-        ),
+        command("ft._dropindexifx", -2, Flags::WRITE, &[INDEX], "Removes an index if it exists."),
         Handler::Exclusive(definitions::drop_if_there),
     ),
     NodeCommand::new(
@@ -175,7 +169,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             3,
             WRITE,
             &[Arg::string("alias"), INDEX],
-            "Gives an index another name.",
+            "Creates an alias for an index.",
         ),
         Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Refuse)),
     ),
@@ -185,7 +179,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             3,
             WRITE,
             &[Arg::string("alias"), INDEX],
-            "Gives an index another name unless that is taken.",
+            "Creates an alias unless the name is in use.",
         ),
         Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Leave)),
     ),
@@ -195,7 +189,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             3,
             WRITE,
             &[Arg::string("alias"), INDEX],
-            "Gives an index another name, which another may have had.",
+            "Creates an alias, or points it to a different index.",
         ),
         Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Replace)),
     ),
@@ -209,20 +203,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             2,
             Flags::WRITE,
             &[Arg::string("alias")],
-            "Removes an alias if there is one.",
+            "Removes an alias if it exists.",
         ),
         Handler::Exclusive(|call| definitions::remove_alias(call, true)),
     ),
     NodeCommand::new(
         Command {
             since: "8.10.0",
-            ..command(
-                "ft.aliaslist",
-                2,
-                Flags::READ,
-                &[INDEX],
-                "Lists the other names of an index.",
-            )
+            ..command("ft.aliaslist", 2, Flags::READ, &[INDEX], "Lists the aliases of an index.")
         },
         Handler::Immediate(definitions::list_aliases),
     ),
@@ -261,12 +249,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Arg::word("skipinitialscan", "SKIPINITIALSCAN").optional(),
                 Arg::string("term").multiple(),
             ],
-            "Adds words to a group of which each stands for all.",
+            "Adds terms to a synonym group.",
         ),
         Handler::Exclusive(synonyms::update),
     ),
     NodeCommand::new(
-        command("ft.syndump", 2, Flags::READ, &[INDEX], "Lists words with their synonyms."),
+        command("ft.syndump", 2, Flags::READ, &[INDEX], "Lists terms and their synonym groups."),
         Handler::Immediate(synonyms::dump),
     ),
     NodeCommand::new(
@@ -274,16 +262,27 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "ft.spellcheck",
             -3,
             &[INDEX, QUERY, OPTIONS],
-            "Suggests words for those of a query that no document has.",
+            "Suggests corrections for query terms that are not in the index.",
         ),
         Handler::Async(|call| Box::pin(spelling::check_spelling(call))),
     ),
     NodeCommand::new(
-        command("ft.info", 2, Flags::READ, &[INDEX], "Tells about an index."),
+        command(
+            "ft.info",
+            2,
+            Flags::READ,
+            &[INDEX],
+            "Returns an index's definition and statistics.",
+        ),
         Handler::Async(|call| Box::pin(info::info(call))),
     ),
     NodeCommand::new(
-        query("ft.search", -3, &[INDEX, QUERY, OPTIONS], "Returns the documents that fit a query."),
+        query(
+            "ft.search",
+            -3,
+            &[INDEX, QUERY, OPTIONS],
+            "Returns the documents that match a query.",
+        ),
         Handler::Async(|call| Box::pin(search::search(call))),
     ),
     NodeCommand::new(
@@ -291,7 +290,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "ft.aggregate",
             -3,
             &[INDEX, QUERY, OPTIONS],
-            "Takes the documents that fit a query through steps, such as groups.",
+            "Groups, sorts and transforms the documents that match a query.",
         ),
         Handler::Async(|call| Box::pin(aggregate::aggregate(call))),
     ),
@@ -309,7 +308,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     Arg::string("vector"),
                     OPTIONS,
                 ],
-                "Returns the documents that fit words or are near a vector, in one order.",
+                "Fuses a text search and a vector search into one ranking.",
             )
         },
         Handler::Async(|call| Box::pin(hybrid::hybrid(call))),
@@ -328,12 +327,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Arg::integer("cursor"),
                 Arg::integer("count").token("COUNT").optional(),
             ],
-            "Returns more rows of an FT.AGGREGATE, or forgets them.",
+            "Reads from or deletes an FT.AGGREGATE cursor.",
         ),
         Handler::Async(|call| Box::pin(cursors::cursor(call))),
     ),
     NodeCommand::new(
-        query("ft.explain", -3, &[INDEX, QUERY, OPTIONS], "Shows how a query is understood."),
+        query("ft.explain", -3, &[INDEX, QUERY, OPTIONS], "Shows how a query is parsed."),
         Handler::Immediate(|call| look::explain(call, false)),
     ),
     NodeCommand::new(
@@ -341,7 +340,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "ft.explaincli",
             -3,
             &[INDEX, QUERY, OPTIONS],
-            "Shows how a query is understood, a line at a time.",
+            "Shows how a query is parsed, as an array of lines.",
         ),
         Handler::Immediate(|call| look::explain(call, true)),
     ),
@@ -359,7 +358,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Arg::string("query").token("QUERY"),
                 OPTIONS,
             ],
-            "Answers a query, and tells how long it has taken.",
+            "Runs a query and reports its timings.",
         ),
         Handler::Async(|call| Box::pin(profile::profile(call))),
     ),
@@ -368,7 +367,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "ft.mget",
             -3,
             &[INDEX, Arg::string("key").multiple()],
-            "Returns documents that an index has.",
+            "Returns indexed documents by key.",
         ),
         Handler::Async(|call| Box::pin(look::documents(call))),
     ),
@@ -380,7 +379,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 3,
                 Flags::READ,
                 &[INDEX, Arg::key("key")],
-                "Returns a document that an index has.",
+                "Returns an indexed document by key.",
             )
         },
         Handler::Async(|call| Box::pin(look::document(call))),
@@ -395,7 +394,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     add_document("ft.add"),
     add_document("ft.safeadd"),
     NodeCommand::new(
-        command("ft.synadd", -3, WRITE, &[INDEX, OPTIONS], "Refers to FT.SYNUPDATE."),
+        command(
+            "ft.synadd",
+            -3,
+            WRITE,
+            &[INDEX, OPTIONS],
+            "No longer supported; use FT.SYNUPDATE.",
+        ),
         Handler::Immediate(|_| Err(CmdError::text("No longer supported, use FT.SYNUPDATE"))),
     ),
     NodeCommand::new(
@@ -415,13 +420,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Arg::string("option"),
                 Arg::string("value").optional(),
             ],
-            "Reads and changes the settings of search.",
+            "Reads and changes search settings.",
         ),
         Handler::Immediate(settings::config),
     ),
 ];
 
-/// The index of this name, for somebody who may read all that it is about.
+/// Looks up an index, checking that the user may read all keys that it covers.
 fn find(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
     let index = call.node.search.find(name).ok_or_else(|| no_index(name))?;
     check_rights(call, &index.definition().prefixes)?;
@@ -451,7 +456,7 @@ fn check_rights(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdEr
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))
 }
 
-/// In the words of all versions of Redis: applications look for one of them.
+/// Combines the messages of all Redis versions, since applications match on one of them.
 fn no_index(name: &[u8]) -> CmdError {
     let name = String::from_utf8_lossy(name);
     let text = format!(
@@ -460,7 +465,7 @@ fn no_index(name: &[u8]) -> CmdError {
     CmdError::Other(text.into())
 }
 
-/// Indexes are about database 0.
+/// Only database 0 can be indexed.
 fn check_database(call: &NodeCall<'_>) -> Result<(), CmdError> {
     if call.conn.db == DbIndex(0) {
         return Ok(());

@@ -1,7 +1,7 @@
-//! `FT.PROFILE`: an answer, and what it has cost each master.
+//! `FT.PROFILE`: a query's result and its cost on each master.
 //!
-//! Parts of a query are read together, a window of documents at a time, so a clock cannot tell them apart. Instead,
-//! each part is asked once more by itself, after the answer is made.
+//! Subqueries are evaluated together, one window of documents at a time, so they cannot be timed
+//! separately. Instead, each is rerun on its own after the result is complete.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,18 +19,18 @@ use super::warnings::Warnings;
 use super::{aggregate, find, search};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// What a query has cost one node.
+/// A query's profile on one node.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Profile {
     total: Duration,
     parsing: Duration,
     spent: Spent,
     warnings: Warnings,
-    /// Each before those inside it.
+    /// The subqueries, in pre-order.
     parts: Vec<Measured>,
 }
 
-/// A part of the query, asked by itself.
+/// The profile of a subquery run on its own.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Measured {
     depth: usize,
@@ -49,12 +49,13 @@ pub(super) struct Profiler {
 }
 
 impl Profiler {
-    /// For a query that has been read between that moment and now.
+    /// Creates a profiler for a query that was parsed between `begun` and now.
     pub(super) fn new(begun: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
         Profiler { begun, parsing: begun.elapsed(), query: query.clone(), options: options.clone() }
     }
 
-    /// The query has been answered. Asks its parts, all of them within the time that it had.
+    /// Reruns the subqueries after the query has finished. They share one timeout, equal to the
+    /// query's.
     pub(super) async fn finish(
         self,
         call: &mut NodeCall<'_>,
@@ -88,9 +89,9 @@ impl Profiler {
     }
 }
 
-/// Writes an answer, and the profiles behind it if there are some. The form is that of Redis 8.
+/// Writes a result, followed by any profiles, in Redis 8's format.
 ///
-/// `last_stage` names what the command does beside reading index and documents.
+/// `last_stage` names the stage that follows index lookup and document loading.
 pub(super) fn reply(
     reply: &mut Reply,
     (profiles, begun, last_stage): (&[Profile], Instant, &str),
@@ -126,7 +127,7 @@ impl Profile {
         reply.map(6);
         reply_time(reply, "Total profile time", self.total);
         reply_time(reply, "Parsing time", self.parsing);
-        // It is made as the query is read.
+        // The pipeline is built during parsing.
         reply_time(reply, "Pipeline creation time", Duration::ZERO);
         reply_text(reply, "Warning", self.warnings.texts().next().unwrap_or("None"));
         reply.bulk(b"Iterators profile");
@@ -150,7 +151,7 @@ impl Profile {
     }
 }
 
-/// Writes the first part. The others are inside it.
+/// Writes the first subquery; the rest are its descendants.
 fn reply_part(reply: &mut Reply, parts: &[Measured]) {
     let Some((part, inner)) = parts.split_first() else { return reply.map(0) };
     reply.map(3 + usize::from(part.term.is_some()) + usize::from(!inner.is_empty()));

@@ -1,4 +1,5 @@
-//! Search in a cluster: each master finds its share, and the node that was asked puts the shares together.
+//! Search fan-out in a cluster: each master computes a partial result, and the coordinator merges
+//! them.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -20,26 +21,26 @@ use super::spelling::Checked;
 use crate::cluster::questions::{self, Answer, Question, ask_all, served_of};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// One master's share of the answer to a command about an index.
+/// One master's partial result of an index command.
 pub(super) trait Part: Serialize + DeserializeOwned {
-    /// The name of its kind in `SLOTWARD ASK`.
+    /// The request type in `SLOTWARD ASK`.
     const KIND: &'static str;
 
-    /// Finds it on this node.
+    /// Computes the partial result on this node.
     async fn find(call: &mut NodeCall<'_>, asked: Asked<'_>) -> Result<Self, CmdError>;
 }
 
-/// What a master is asked.
+/// The request to one master.
 pub(super) struct Asked<'a> {
     pub(super) index: &'a Arc<SearchIndex>,
-    /// The command's words behind the index.
+    /// The command's arguments after the index name.
     pub(super) words: Args<'a>,
-    /// The slots that count. Elsewhere than in a cluster all keys do, and need not be looked at.
+    /// The slots to search. `None` outside cluster mode, where no filtering is needed.
     pub(super) slots: Option<&'a SlotRanges>,
     pub(super) is_profiled: bool,
 }
 
-/// The shares of all masters, or that of this node if it is in no cluster.
+/// Returns the partial results of all masters, or of this node alone outside cluster mode.
 pub(super) async fn ask<P: Part>(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
@@ -48,7 +49,7 @@ pub(super) async fn ask<P: Part>(
 ) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
     let mut how = if is_profiled { PROFILED } else { b"plain" }.to_vec();
-    // Version 0.2 profiles only for the bare word.
+    // Version 0.2 profiles only if the argument has no scope suffix.
     if !(is_profiled && call.conn.is_unlimited()) {
         how.extend(scope(index));
     }
@@ -57,12 +58,13 @@ pub(super) async fn ask<P: Part>(
     ask_all(call, &question, question.0.as_args()).await
 }
 
-/// The prefixes for which the user's rights were checked. The index may be replaced while a request waits.
+/// The prefixes for which the user's permissions were checked. The index may be replaced while a
+/// request waits.
 fn scope(index: &SearchIndex) -> Vec<u8> {
     postcard::to_extend(&index.definition().prefixes, vec![SCOPE]).expect("plain data")
 }
 
-/// Answers `SLOTWARD ASK`, if it is about an index.
+/// Handles `SLOTWARD ASK` if it is an index request.
 pub(crate) async fn answer(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     macro_rules! one_of {
         ($($part:ty),*) => {$(
@@ -75,7 +77,8 @@ pub(crate) async fn answer(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     None
 }
 
-/// The version of the definitions, the index's name, whether it is profiled and its [`scope`]; then the words of the command.
+/// An encoded request: definitions version, index name, profiling mode with [`scope`], then the
+/// command's arguments.
 struct OfIndex<P>(OwnedArgs, PhantomData<P>);
 
 const HEAD: usize = 3;
@@ -98,7 +101,7 @@ impl<P: Part> Question for OfIndex<P> {
         let nothing = || Answer { slots: SlotRanges::new(), parts: Vec::new() };
         let (words, node) = (self.0.as_args(), call.node.clone());
         let version = slotward_commands::parse_integer(&words[0]).ok_or(CmdError::Syntax)?;
-        // Where the definitions are older than those of the node that asks, that asks again.
+        // If this node's definitions are older than the coordinator's, the coordinator retries.
         let is_current = node.search.cluster_version() >= version as u64;
         let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
             return Ok(nothing());
@@ -118,7 +121,7 @@ impl<P: Part> Question for OfIndex<P> {
             is_profiled: words[2].starts_with(PROFILED),
         };
         let part = P::find(call, asked).await?;
-        // Documents are counted together, so all the slots must have been served all the time.
+        // Counts are not per slot, so every slot must have been served throughout.
         if served_of(&node, &served) != served {
             return Ok(nothing());
         }

@@ -24,14 +24,14 @@ use super::warnings::Warnings;
 use super::{find, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// What is found.
+/// The result of a search.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Found {
-    /// How many documents fit.
+    /// The total number of matches.
     pub(super) total: u64,
     pub(super) hits: Vec<Hit>,
     pub(super) warnings: Warnings,
-    /// Of each node that has looked, if they were wanted.
+    /// One profile per node, if requested.
     pub(super) profiles: Vec<Profile>,
 }
 
@@ -40,19 +40,19 @@ pub(super) struct Found {
 pub(super) struct Hit {
     pub(super) key: Box<[u8]>,
     pub(super) score: f64,
-    /// What the documents are sorted by, if not by scores.
+    /// The sort value, unless sorting by score.
     #[serde(with = "wire::sort")]
     pub(super) sort: Option<Value>,
     pub(super) payload: Option<Vec<u8>>,
-    /// How far its vector is from that of a `KNN`.
+    /// The distance to the `KNN` query vector.
     pub(super) distance: Option<f64>,
-    /// `EXPLAINSCORE`: a line for each part of the score, with a space in front for each level.
+    /// `EXPLAINSCORE`: one line per score component, indented by one space per level.
     pub(super) explanation: Option<Vec<u8>>,
     pub(super) fields: Vec<Shown>,
 }
 
 impl Hit {
-    /// What it takes in a reply, about.
+    /// The approximate size in a reply.
     fn bytes(&self) -> usize {
         let fields = self.fields.iter().map(|(name, text)| name.len() + text.len() + 16);
         self.key.len() + fields.sum::<usize>() + 64
@@ -66,7 +66,7 @@ pub(super) async fn search(call: &mut NodeCall<'_>) -> CommandResult {
     run(call, index, words, false).await
 }
 
-/// Answers a query, and says how long it has taken if somebody wants to know.
+/// Runs a query and writes the reply, with a profile if requested.
 pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
@@ -93,7 +93,7 @@ pub(super) async fn run(
 impl Part for Found {
     const KIND: &'static str = "search";
 
-    /// Finds as many documents as may be in the reply.
+    /// Returns every local hit that could be in the final page.
     async fn find(
         call: &mut NodeCall<'_>,
         Asked { index, words, slots, is_profiled }: Asked<'_>,
@@ -104,7 +104,7 @@ impl Part for Found {
         let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
         match request.query.nearest_count() {
             _ if request.count == 0 => {}
-            // Which of them are the nearest of all shows later.
+            // The merge selects the globally nearest.
             Some(nearest) => (request.offset, request.count) = (0, nearest),
             None => request.count += std::mem::take(&mut request.offset),
         }
@@ -112,7 +112,7 @@ impl Part for Found {
     }
 }
 
-/// Puts the shares of all masters together.
+/// Merges the partial results of all masters.
 fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
     let mut found = Found::default();
     let mut all = Vec::new();
@@ -124,14 +124,14 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
     }
     found.total = found.total.min(request.enough().unwrap_or(u64::MAX));
     if let Some(count) = request.query.nearest_count() {
-        // Each master has found as many.
+        // Each master returned its own `count` nearest.
         let distance = |hit: &Hit| hit.distance.unwrap_or(f64::MAX);
         all.sort_by(|one, other| distance(one).total_cmp(&distance(other)));
         all.truncate(count);
         found.total = found.total.min(count as u64);
     }
     let mut all: Vec<Option<Hit>> = all.into_iter().map(Some).collect();
-    // They are sorted once more, by what they were sorted by there.
+    // Sort again by the values that the masters sorted by.
     let (mut hits, mut batch) = (request.hits(), Batch::default());
     for (place, hit) in all.iter().flatten().enumerate() {
         batch.rows.push((Locator(place as u64), hit.score));
@@ -184,7 +184,7 @@ pub(super) async fn look(
     Ok(found)
 }
 
-/// Reads the documents of the reply. Those that have gone meanwhile are taken from the total.
+/// Loads the reply's documents. Those deleted meanwhile are subtracted from the total.
 async fn load(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
@@ -216,7 +216,7 @@ async fn load(
     Ok(hits)
 }
 
-/// Looks at the documents of the reply once more, to say how their scores come about.
+/// Reruns the query on the returned documents to explain their scores.
 async fn explain(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
@@ -248,13 +248,13 @@ async fn explain(
     Ok(())
 }
 
-/// The keys of those documents that are still there.
+/// The key of each row; `None` for a deleted document.
 fn keys_of(index: &SearchIndex, rows: &[Row]) -> Vec<Option<Box<[u8]>>> {
-    let locators = rows.iter().map(|row| row.locator.expect("documents are somewhere"));
+    let locators = rows.iter().map(|row| row.locator.expect("search rows have locators"));
     index.look(|content| locators.map(|locator| content.key(locator).map(Box::from)).collect())
 }
 
-/// Reads what the reply has of a document. `None` if it is gone.
+/// Loads a document's part of the reply. `None` if it was deleted.
 async fn describe(
     call: &mut NodeCall<'_>,
     definition: &Definition,
@@ -279,7 +279,7 @@ async fn describe(
     Some(Hit { key, score: row.score, sort, payload, distance, explanation: None, fields })
 }
 
-/// The fields that the reply has of a document.
+/// The fields to return for a document.
 fn fields(
     key: &[u8],
     document: &ValueRef<'_>,
@@ -290,14 +290,14 @@ fn fields(
         return Vec::new();
     }
     let dialect = request.options.dialect;
-    // What the query says of the document, such as a distance.
+    // Values computed by the query, such as a distance.
     let columns = request.columns();
     let first = usize::from(request.sort_by.is_some());
     let own: BTreeMap<&[u8], &Value> =
         columns.iter().zip(&row.values).skip(first).map(|(name, value)| (&**name, value)).collect();
     let is_expanded = request.options.is_expanded;
     let text_of = |value: &Value| match value {
-        // With all digits: it becomes a number again.
+        // Keep full precision: it is parsed back into a number.
         Value::Number(number) if is_expanded => number.to_string().into_bytes(),
         _ => value.bytes().into_owned(),
     };
@@ -324,7 +324,7 @@ fn fields(
     let known = fields.len();
     for (name, text) in content(document, definition, dialect) {
         match fields[..known].iter_mut().find(|(known, _)| *known == name) {
-            // As it was written, not as it is sorted.
+            // Return the stored value, not its normalized sort form.
             Some((_, shown)) => *shown = text,
             None => fields.push((name, text)),
         }
@@ -363,12 +363,12 @@ fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
     }
 }
 
-/// What a reply in RESP3 calls the form of its values.
+/// The `format` field of a RESP3 reply.
 pub(super) fn format_name(is_expanded: bool) -> &'static [u8] {
     if is_expanded { b"EXPAND" } else { b"STRING" }
 }
 
-/// Fields with these names are the document's key.
+/// `keys` names the returned fields that hold the document's key.
 fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTreeSet<&[u8]>) {
     let options = &request.options;
     let is_map = reply.protocol() != Protocol::Resp2;
@@ -395,7 +395,7 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTree
         }
         reply.double(hit.score);
         if options.explain_scores {
-            // The document may have changed before it was looked at again.
+            // The document may have changed before the explanation pass.
             let text = hit.explanation.as_deref().unwrap_or(b"No explanation");
             reply_explanation(reply, &text.split(|byte| *byte == b'\n').collect::<Vec<_>>());
         }
@@ -429,7 +429,7 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTree
     }
 }
 
-/// A line, or a line with the list of its parts, which are the other lines.
+/// Writes the first line, with any remaining lines as its nested children.
 fn reply_explanation(reply: &mut Reply, lines: &[&[u8]]) {
     let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
     let (first, rest) = lines.split_first().expect("a part has a line");

@@ -1,4 +1,4 @@
-//! The settings of search. `FT.CONFIG` has them by the names of Redis's module, `CONFIG` by those of Redis 8.
+//! Search settings. `FT.CONFIG` uses the names of Redis's module, and `CONFIG` those of Redis 8.
 
 use slotward_commands::CmdError;
 use slotward_resp::Protocol;
@@ -9,24 +9,27 @@ use super::warnings::TIMED_OUT;
 use crate::commands::settings::change;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// Where a value comes from.
+/// The source of an option's value.
 enum Source {
     /// The node's setting of this name.
     Setting(&'static str),
-    /// The same, where -1 means no limit.
+    /// Like `Setting`, but -1 means unlimited.
     Limit(&'static str),
-    /// It is always this.
+    /// A constant.
     Fixed(&'static str),
-    /// It tunes a part of Redis that is not here, such as its collector. Any value is taken, and this one is shown.
+    /// Tunes a Redis component that Slotward lacks, such as its garbage collector. Any value is
+    /// accepted, and this one is reported.
     Unused(&'static str),
 }
 
 impl Source {
     fn help(&self) -> String {
         match self {
-            Source::Setting(name) | Source::Limit(name) => format!("The setting {name} of CONFIG"),
-            Source::Fixed(_) => "It cannot be changed".to_owned(),
-            Source::Unused(_) => "It has no effect here".to_owned(),
+            Source::Setting(name) | Source::Limit(name) => {
+                format!("Alias of the CONFIG setting {name}")
+            }
+            Source::Fixed(_) => "Cannot be changed".to_owned(),
+            Source::Unused(_) => "Has no effect in Slotward".to_owned(),
         }
     }
 }
@@ -63,10 +66,10 @@ const SETTINGS: &[(&str, Source)] = &[
     ("_PRIORITIZE_INTERSECT_UNION_CHILDREN", Source::Unused("false")),
 ];
 
-/// A limit from which on there is none, as in Redis 8.
+/// Limits at or above this mean unlimited, as in Redis 8.
 const UNLIMITED: usize = 1 << 31;
 
-/// What a query is read with that says nothing else.
+/// The default options for parsing a query.
 pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
     let settings = &call.live.settings;
     let scorer = Scorer::named(settings.search_default_scorer.as_bytes());
@@ -84,12 +87,13 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
     }
 }
 
-/// The same for a client's own query. Other nodes ask for shares in RESP2, whatever their client speaks.
+/// Like [`defaults`], for a query directly from a client. Coordinators always use RESP2, whatever
+/// their client's protocol.
 pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
     Settings { can_expand: call.reply.protocol() != Protocol::Resp2, ..defaults(call) }
 }
 
-/// Refuses a part of an answer where only whole ones are wanted.
+/// Fails a timed-out query if `search-on-timeout` forbids partial results.
 pub(super) fn check_time(call: &NodeCall<'_>, timed_out: bool) -> CommandResult {
     let fails = timed_out && call.live.settings.search_on_timeout == "fail";
     if fails { Err(CmdError::text(TIMED_OUT)) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! `FT.SPELLCHECK`: the words that were meant.
+//! `FT.SPELLCHECK`: spelling suggestions.
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
@@ -12,13 +12,13 @@ use super::questions::{self, Asked, Part};
 use super::settings::defaults;
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// Words that are compared before other clients have their turn.
+/// Terms compared per time slice.
 const STEPS: u32 = 4096;
 
-/// What one node finds wrong with a query.
+/// One node's spellcheck result.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Checked {
-    /// How many documents it has.
+    /// The node's document count.
     documents: u64,
     /// Number, word and suggestions of each [`Misspelled`].
     words: Vec<(usize, Box<str>, Suggestions)>,
@@ -53,7 +53,7 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
 impl Part for Checked {
     const KIND: &'static str = "spelling";
 
-    /// Checks against the words of this node.
+    /// Checks against this node's terms.
     async fn find(
         call: &mut NodeCall<'_>,
         Asked { index, words, .. }: Asked<'_>,
@@ -71,7 +71,7 @@ impl Part for Checked {
     }
 }
 
-/// With the number of all documents, suggestions tell how many of them have a word, and not which part.
+/// If `documents` is given, scores are document counts instead of fractions.
 fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
     let (is_map, more) = (reply.protocol() != Protocol::Resp2, usize::from(documents.is_some()));
     if is_map {

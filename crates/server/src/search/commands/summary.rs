@@ -1,4 +1,5 @@
-//! What `INFO` says of all indexes together, in the sections and words of Redis Stack: exporters read these.
+//! The `INFO` totals over all indexes, with Redis Stack's section and field names, which exporters
+//! depend on.
 
 use std::fmt::{Display, Write};
 use std::sync::Arc;
@@ -9,10 +10,10 @@ use slotward_search::{Definition, Dialect, Field, FieldKind, VectorAlgorithm};
 use super::super::SearchIndex;
 use crate::node::Node;
 
-/// Kinds of fields, in the order of Redis.
+/// Field types, in Redis's order.
 const KINDS: [&str; 6] = ["Text", "Numeric", "Tag", "Geo", "Vector", "Geoshape"];
 
-/// The name of something that a field can be, and whether it is.
+/// A field property's name and predicate.
 type Property = (&'static str, fn(&Field) -> bool);
 
 const PROPERTIES: [Property; 5] = [
@@ -28,7 +29,7 @@ fn algorithm(field: &Field) -> Option<&VectorAlgorithm> {
     Some(&options.algorithm)
 }
 
-/// Writes the lines of the first section, whose title is there, and the other sections.
+/// Writes the search sections. The caller has already written the first title.
 pub(crate) fn write_summary(node: &Node, out: &mut String) {
     let indexes = node.search.all();
     line(out, "number_of_indexes", indexes.len());
@@ -67,7 +68,7 @@ pub(crate) fn write_summary(node: &Node, out: &mut String) {
     line(out, "max_aggregate_results", settings.search_max_aggregate_results);
 }
 
-/// A line for each kind that there is, such as `search_fields_tag:Tag=2,Sortable=1`.
+/// Writes a line per field type in use, such as `search_fields_tag:Tag=2,Sortable=1`.
 fn write_fields(out: &mut String, definitions: &[Arc<Definition>]) {
     for kind in KINDS {
         let all = definitions.iter().flat_map(|definition| &definition.fields);

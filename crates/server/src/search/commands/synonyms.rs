@@ -1,4 +1,4 @@
-//! `FT.SYN…`: words that mean the same.
+//! `FT.SYN…`: synonyms.
 
 use slotward_commands::CmdError;
 
@@ -8,7 +8,7 @@ use super::definitions::change;
 use super::{find, no_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
-/// For so many stretches documents are indexed before an update that leaves them out.
+/// Maximum time slices spent indexing pending documents before a `SKIPINITIALSCAN` update.
 const STRETCHES_MAX: usize = 20;
 
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
@@ -22,7 +22,8 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::WrongArgCount("ft.synupdate"));
     }
     if !for_all {
-        // What was written before is older than the synonyms. Nobody is served meanwhile, so a long queue counts as newer.
+        // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a
+        // long queue is treated as written later.
         let search = &call.node.search;
         for _ in 0..STRETCHES_MAX {
             if search.feed(call.held.as_deref_mut(), search.now()) != Fed::More {

@@ -1,29 +1,29 @@
-//! Why an answer may lack documents.
+//! Warnings that a result may be incomplete.
 
 use serde::{Deserialize, Serialize};
 use slotward_resp::Reply;
 
 pub(super) const TIMED_OUT: &str = "Timeout limit was reached";
 
-/// What a reply warns of.
+/// The warnings of a reply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Warnings {
     pub(crate) timed_out: bool,
     /// The index is being built.
     pub(crate) is_incomplete: bool,
-    /// A pattern fits more words than it may stand for.
+    /// A pattern exceeded the term expansion limit.
     pub(crate) is_truncated: bool,
 }
 
 impl Warnings {
-    /// Adds those of another share of the answer.
+    /// Merges the warnings of another partial result.
     pub(super) fn add(&mut self, other: Warnings) {
         self.timed_out |= other.timed_out;
         self.is_incomplete |= other.is_incomplete;
         self.is_truncated |= other.is_truncated;
     }
 
-    /// What clients are told.
+    /// The messages for the client.
     pub(super) fn texts(self) -> impl Iterator<Item = &'static str> + Clone {
         let all = [
             (self.timed_out, TIMED_OUT),

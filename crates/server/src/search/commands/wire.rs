@@ -1,8 +1,8 @@
-//! How those parts of a share travel between nodes that `serde` does not know.
+//! `serde` adapters for sending partial results between nodes.
 
 use slotward_search::Value;
 
-/// Bytes that travel in one piece, not one by one.
+/// Serializes bytes as one blob instead of element by element.
 pub(super) mod bytes {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -15,7 +15,7 @@ pub(super) mod bytes {
     }
 }
 
-/// What a document is sorted by.
+/// A document's sort value.
 pub(super) mod sort {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -36,7 +36,7 @@ pub(super) mod sort {
     }
 }
 
-/// What the two searches of `FT.HYBRID` have found.
+/// The candidates of `FT.HYBRID`'s two searches.
 pub(super) mod candidates {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use slotward_search::Candidate;
@@ -66,7 +66,7 @@ pub(super) mod candidates {
     }
 }
 
-/// A value on its way: none, a number, or a text.
+/// The wire form of a value: null, number or string.
 type Sent = Option<Result<f64, Vec<u8>>>;
 
 fn sent(value: &Value) -> Sent {

@@ -1,9 +1,9 @@
-//! Users are changed: here, or with sentinels on all nodes at once.
+//! Applies user changes: locally, or cluster-wide through the sentinels.
 //!
-//! The sentinels' log has the users as one text, like the functions of a cluster. Whoever changes them puts
-//! the whole text anew before it, in the place of the version that was changed. As long as nobody has,
-//! each node has the users of its own settings. What a node was told of last lies in a file beside its data:
-//! it does not wait for the sentinels to know who may come in.
+//! The sentinels' Raft log stores all users as one text, like the cluster's functions. A change
+//! proposes the whole new text against the version it was based on. Until the first change, each
+//! node uses the users from its own configuration. A node caches the latest version in its data
+//! directory, so it can authenticate clients without waiting for the sentinels.
 
 use std::fs;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::cluster::control::{self, change_common};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
-/// Whether a change of the users has nobody to wait for.
+/// Whether a user change can complete synchronously: there are no sentinels or subscribers to wait
+/// for.
 pub(super) fn is_ours_alone(node: &Node) -> bool {
     !control::has_sentinels(node) && !node.pubsub.has_subscribers()
 }
@@ -42,11 +43,11 @@ pub(super) fn change_own<T>(
     Ok(done)
 }
 
-/// Changes the users, all or none. Whoever is a user that is gone then is disconnected, but for the client
-/// that asks, which is told first.
+/// Changes the users atomically. Clients of deleted users are disconnected; the calling client gets
+/// its reply first.
 ///
 /// # Errors
-/// Those of `edit`, and what the sentinels say.
+/// Errors from `edit` or from the sentinels.
 pub(super) async fn change<T>(
     call: &NodeCall<'_>,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
@@ -55,7 +56,7 @@ pub(super) async fn change<T>(
     change_for(call.node, (client.id, client.who()), call.held.is_some(), edit).await
 }
 
-/// The same for a client, which may be inside the barrier; nobody has the number 0.
+/// Like [`change`], for a given client ID (0 for none). The client may be inside the barrier.
 async fn change_for<T>(
     node: &Arc<Node>,
     (asker, by): (u64, String),
@@ -69,7 +70,7 @@ async fn change_for<T>(
     }
     if is_held {
         return Err(CmdError::text(
-            "ERR Users that all nodes share cannot be changed inside a transaction",
+            "ERR Cluster-wide users cannot be changed inside a transaction",
         ));
     }
     change_common(node, by, CommonKind::Users, || {
@@ -87,7 +88,8 @@ async fn change_for<T>(
     .await
 }
 
-/// Gives all nodes the password from `CONFIG SET requirepass` when that is due. Runs as long as the node does.
+/// Background task that propagates the password from `CONFIG SET requirepass` to all nodes when
+/// due.
 pub(crate) async fn share_password(node: Arc<Node>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -99,9 +101,9 @@ pub(crate) async fn share_password(node: Arc<Node>) {
     }
 }
 
-/// Gives the default user the password of the setting `recovery-password` beside those that it has, and all rights: the
-/// way back in for an operator who has forgotten every password, and who may start a node. Tries until the sentinels,
-/// if there are any, have taken it.
+/// Adds `recovery-password` to the default user and grants it all permissions. This restores access
+/// for an operator who has lost every password but can start a node. Retries until the sentinels,
+/// if any, accept it.
 pub(crate) async fn recover(node: Arc<Node>) {
     const AGAIN: Duration = Duration::from_millis(500);
     let settings = node.live.load().settings.clone();
@@ -127,7 +129,7 @@ pub(crate) async fn recover(node: Arc<Node>) {
     );
 }
 
-/// Has the cluster's users take the place of the node's.
+/// Replaces the node's users with the cluster's.
 pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
@@ -135,7 +137,7 @@ pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
         let settings = node.live.load().settings.clone();
         let mut users = read_kept(node.commands.registry(), &settings, &shared.payload);
         if let Err(error) = slotward_system::replace_private(&kept_at(&settings), &shared.payload) {
-            tracing::error!(%error, "the cluster's users cannot be kept for the next start");
+            tracing::error!(%error, "cannot save the cluster's users to disk");
         }
         {
             let _alone = node.acl.changing.lock();
@@ -148,16 +150,16 @@ pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
             node.acl.version.store(shared.version, Ordering::Release);
         }
         settle_subscriptions(node, true).await;
-        // Nobody waits any more when the process is told to end.
+        // The receiver is dropped at shutdown.
         let _unwanted = sender.send(());
     });
     let _ended = receiver.await;
 }
 
-/// The node's own files have its users: those of sentinels that have released it count no more.
+/// Deletes the cached cluster users of a released node, once its own files hold its users.
 pub(crate) fn forget_kept(node: &Node) {
     if !control::has_sentinels(node) {
-        // It is missing unless there ever were some.
+        // The file exists only if the node ever received cluster users.
         let _missing = fs::remove_file(kept_at(&node.live.load().settings));
     }
 }

@@ -1,4 +1,4 @@
-//! `ACL`: users, seen and changed.
+//! The `ACL` commands.
 
 use slotward_acl::{Asked, LogEntry, Permissions, User, valid_name};
 use slotward_commands::{Arg, CATEGORIES, CmdError, Command, Found, Group, Secrets, category};
@@ -24,9 +24,9 @@ const fn of(
 
 const USER: Arg = Arg::string("username");
 
-/// Rows of the family.
+/// The command table rows.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
-    container("acl", Group::Server, "6.0.0", "Commands about users and what they may do."),
+    container("acl", Group::Server, "6.0.0", "Manages users and their permissions."),
     &[
         NodeCommand::new(
             of(
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -2,
                 NODE,
                 "6.0.0",
-                "Lists the categories of commands, or the commands of one.",
+                "Lists command categories, or the commands in one category.",
                 &[Arg::string("category").optional()],
             ),
             Handler::Immediate(cat),
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                     -4,
                     ADMIN,
                     "7.0.0",
-                    "Tells whether a user may run a command, without running it.",
+                    "Checks whether a user may run a command, without running it.",
                     &[USER, Arg::string("command"), Arg::string("arg").optional().multiple()],
                 )
             },
@@ -65,21 +65,35 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -2,
                 NODE,
                 "6.0.0",
-                "Makes up a password.",
+                "Generates a random password.",
                 &[Arg::integer("bits").optional()],
             ),
             Handler::Immediate(genpass),
         ),
         NodeCommand::new(
-            of("getuser", 3, ADMIN, "6.0.0", "Describes a user, rule by rule.", &[USER]),
+            of(
+                "getuser",
+                3,
+                ADMIN,
+                "6.0.0",
+                "Returns a user's flags, password hashes and permissions.",
+                &[USER],
+            ),
             Handler::Immediate(getuser),
         ),
         NodeCommand::new(
-            of("list", 2, ADMIN, "6.0.0", "Describes the users as files do.", &[]),
+            of(
+                "list",
+                2,
+                ADMIN,
+                "6.0.0",
+                "Lists all users and their rules in ACL file syntax.",
+                &[],
+            ),
             Handler::Immediate(list),
         ),
         NodeCommand::new(
-            of("load", 2, ADMIN, "6.0.0", "Reads the users from their file.", &[]).audited(),
+            of("load", 2, ADMIN, "6.0.0", "Reloads users from the ACL file.", &[]).audited(),
             Handler::Async(load),
         ),
         NodeCommand::new(
@@ -88,14 +102,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 -2,
                 ADMIN,
                 "6.0.0",
-                "Tells what was refused lately.",
+                "Lists recent permission denials and authentication failures.",
                 &[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("reset", "RESET")])
                     .optional()],
             ),
             Handler::Immediate(log),
         ),
         NodeCommand::new(
-            of("save", 2, ADMIN, "6.0.0", "Writes the users to their file.", &[])
+            of("save", 2, ADMIN, "6.0.0", "Writes the users to the ACL file.", &[])
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             Handler::Immediate(save),
         ),
@@ -116,11 +130,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::ImmediateOrAsync(setuser_at_once, setuser),
         ),
         NodeCommand::new(
-            of("users", 2, ADMIN, "6.0.0", "Names the users.", &[]),
+            of("users", 2, ADMIN, "6.0.0", "Lists all usernames.", &[]),
             Handler::Immediate(users),
         ),
         NodeCommand::new(
-            of("whoami", 2, NODE, "6.0.0", "Names the connection's user.", &[]),
+            of("whoami", 2, NODE, "6.0.0", "Returns the connection's username.", &[]),
             Handler::Immediate(whoami),
         ),
         NodeCommand::new(
@@ -161,7 +175,7 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What `ACL SETUSER` does to the users.
+/// Applies `ACL SETUSER` to the draft.
 fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
     let name = call.arg(2);
     if !valid_name(name) {
@@ -193,7 +207,7 @@ fn setuser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// Ends the connection after its reply, if its own user is gone.
+/// Closes the connection after its reply if its user was deleted.
 fn leave_if_gone(call: &mut NodeCall<'_>) {
     if call.conn.account.as_ref().is_some_and(|account| !call.node.acl.has(account)) {
         call.conn.closing = true;
@@ -246,7 +260,7 @@ fn save(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(NO_FILE);
     }
     files::save(&call.node.acl, &call.live.settings).map_err(|error| {
-        tracing::warn!(%error, "the users cannot be written to their file");
+        tracing::warn!(%error, "cannot write the ACL file");
         CmdError::text(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more \
              information",
@@ -302,7 +316,8 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Databases are told of only where they are limited: Redis has no such field.
+/// Returns the field count. `databases` is included only if restricted, since Redis has no such
+/// field.
 fn fields(permissions: &Permissions) -> usize {
     3 + usize::from(!permissions.databases().is_empty())
 }
@@ -364,7 +379,7 @@ fn genpass(call: &mut NodeCall<'_>) -> CommandResult {
     let digits = bits.unsigned_abs().div_ceil(4) as usize;
     let mut bytes = vec![0; digits.div_ceil(2)];
     slotward_system::fill_random(&mut bytes)
-        .map_err(|error| other(format!("ERR no randomness for a password: {error}")))?;
+        .map_err(|error| other(format!("ERR cannot generate a random password: {error}")))?;
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     call.reply.bulk(&text.as_bytes()[..digits]);
     Ok(())

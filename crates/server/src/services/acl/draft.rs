@@ -1,4 +1,4 @@
-//! A change of some users, made without a copy of all.
+//! Staged user changes, which avoid copying all users.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use slotward_acl::{DEFAULT, User, Users};
 
 use super::{Account, Acl};
 
-/// Users that change: what becomes of each, by name; `None` is a user that goes.
+/// Changed users by name; `None` means deleted.
 pub(super) type Changes = BTreeMap<Box<[u8]>, Option<User>>;
 
-/// The users as they will be: those of the node, but for the ones that change.
+/// The node's users with staged changes overlaid.
 ///
 /// **Invariant:** there is a default user.
 pub(super) struct Draft<'a> {
@@ -20,7 +20,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl Acl {
-    /// Begins a change of the users. Whoever does holds `changing`.
+    /// Starts a draft. The caller must hold `changing`.
     pub(super) fn draft(&self) -> Draft<'_> {
         Draft { accounts: self.accounts.read(), changes: Changes::new() }
     }
@@ -35,12 +35,12 @@ impl Draft<'_> {
         }
     }
 
-    /// Puts a user in the place of the one called so, if there is one.
+    /// Inserts or replaces a user.
     pub(super) fn insert(&mut self, name: &[u8], user: User) {
         self.changes.insert(name.into(), Some(user));
     }
 
-    /// Takes a user out; whether there was one. The default user stays.
+    /// Removes a user and returns whether it existed. The default user cannot be removed.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
         let is_there = match self.changes.get(name) {
             Some(changed) => changed.is_some(),
@@ -53,7 +53,7 @@ impl Draft<'_> {
         true
     }
 
-    /// Puts these in the place of all.
+    /// Replaces all users.
     pub(super) fn replace_all(&mut self, users: Users) {
         assert!(users.get(DEFAULT).is_some(), "there is always a default user");
         let gone = self.accounts.keys().filter(|name| users.get(name).is_none());
@@ -61,12 +61,12 @@ impl Draft<'_> {
         self.changes.extend(users.into_iter().map(|(name, user)| (name, Some(user))));
     }
 
-    /// What has changed.
+    /// Returns the staged changes.
     pub(super) fn into_changes(self) -> Changes {
         self.changes
     }
 
-    /// All users, as the text of a file.
+    /// Serializes all users in ACL file format.
     pub(super) fn text(&self) -> Vec<u8> {
         let mut lines: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
         for (name, account) in

@@ -1,4 +1,4 @@
-//! Whether a command may be run by who asks for it, and what happens when not.
+//! ACL checks for commands, and the handling of denials.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::execution::execute::ExecutionContext;
 use crate::node::Node;
 use crate::services::clients::Client;
 
-/// A refusal, on its way to the log and to the client.
+/// An ACL denial to be logged.
 pub(super) struct Refusal<'a> {
     pub(super) node: &'a Node,
     pub(super) client: &'a Client,
@@ -28,10 +28,13 @@ pub(super) struct Refusal<'a> {
 }
 
 impl Refusal<'_> {
-    /// Counts it and enters it in the log. `last` is the client's last command.
+    /// Counts the denial and adds it to the ACL log. `last` is the client's last command.
     pub(super) fn enter(&self, last: CommandId) {
         let acl = &self.node.acl;
-        let at = REASONS.iter().position(|known| *known == self.reason).expect("it is known");
+        let at = REASONS
+            .iter()
+            .position(|known| *known == self.reason)
+            .expect("the reason is in REASONS");
         acl.denied[at].fetch_add(1, Ordering::Relaxed);
         let event = Event {
             reason: self.reason,
@@ -46,13 +49,13 @@ impl Refusal<'_> {
     }
 }
 
-/// What a stranger sent is remembered only so far.
+/// Truncates untrusted input before it is stored.
 fn shortened(bytes: &[u8]) -> Box<[u8]> {
     const KEPT_MAX: usize = 1024;
     bytes[..bytes.len().min(KEPT_MAX)].into()
 }
 
-/// The reason's name, and what was denied.
+/// Returns the reason's name and the denied object.
 fn reason_of(denied: Denied, asked: &Asked<'_>) -> (&'static str, Vec<u8>) {
     match denied {
         Denied::Command => ("command", asked.registry.full_name(asked.id).into()),
@@ -62,7 +65,8 @@ fn reason_of(denied: Denied, asked: &Asked<'_>) -> (&'static str, Vec<u8>) {
     }
 }
 
-/// What a client is told. With the names of what was denied only for who may know users anyhow.
+/// Builds the error message. `verbose` names the denied object; use it only for clients that may
+/// inspect users anyway.
 pub(super) fn text(account: &Account, denied: Denied, asked: &Asked<'_>, names: bool) -> String {
     let user = account.shown_name();
     let (reason, object) = reason_of(denied, asked);
@@ -78,11 +82,11 @@ pub(super) fn text(account: &Account, denied: Denied, asked: &Asked<'_>, names: 
     }
 }
 
-/// Who is told of a refusal.
+/// The recipient of a denial error.
 #[derive(Clone, Copy)]
 enum Recipient {
     Client,
-    /// The client, by `EXEC`.
+    /// The client, within an `EXEC` reply.
     Exec,
     Script,
 }
@@ -122,7 +126,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Whether a command of a user who may not do everything is refused; the client is told.
+    /// Checks a restricted user's command. If it is denied, replies with an error and returns true.
     #[inline(never)]
     pub(crate) fn is_refused(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
         if self.conn.account.is_none() {
@@ -147,8 +151,8 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Why the connection's user may not run a command, if it may not. `last` is what the log tells of the
-    /// client.
+    /// Returns the error if the connection's user may not run a command. `last` is logged as the
+    /// client's last command.
     fn refusal(
         &mut self,
         id: CommandId,
@@ -199,7 +203,8 @@ impl ExecutionContext<'_> {
         refusal.enter(last);
     }
 
-    /// Whether a queued command is refused, now that it is to be run; the client is told.
+    /// Rechecks a queued command at `EXEC`. If it is denied, replies with an error and returns
+    /// true.
     pub(crate) fn is_refused_by_now(&mut self, id: CommandId, argv: Args<'_>) -> bool {
         if self.conn.is_unlimited() {
             return false;
@@ -214,7 +219,7 @@ impl ExecutionContext<'_> {
         true
     }
 
-    /// Why a script of the connection may not run a command, if it may not.
+    /// Returns the error if the connection's script may not run a command.
     #[inline]
     pub(crate) fn refusal_in_script(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
         if self.conn.is_unlimited() {
@@ -230,7 +235,7 @@ impl ExecutionContext<'_> {
         account.is_none_or(|account| account.user.load().check(&self.asked(id, argv)).is_ok())
     }
 
-    /// Why the command of somebody who has waited may not be run any more, if it may not.
+    /// Returns the error if a blocked client's command is no longer permitted.
     pub(crate) fn refusal_of_waiting(
         &self,
         client: &Client,
@@ -258,7 +263,7 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// Ends the connections that listen to what their users may not hear any more.
+/// Disconnects clients subscribed to channels that their user may no longer access.
 pub(super) async fn settle_subscriptions(node: &Arc<Node>, may_wait: bool) {
     if !node.pubsub.has_subscribers() {
         return;
@@ -279,7 +284,7 @@ pub(super) async fn settle_subscriptions(node: &Arc<Node>, may_wait: bool) {
     }
 }
 
-/// The account of who gives this name and password. If they are wrong, the log remembers.
+/// Authenticates a username and password. Failures go to the ACL log.
 pub(crate) fn admit(call: &NodeCall<'_>, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
     let acl = &call.node.acl;
     let account = acl.account(name).filter(|account| account.user.load().admits(password));
@@ -300,7 +305,7 @@ pub(crate) fn admit(call: &NodeCall<'_>, name: &[u8], password: &[u8]) -> Option
 }
 
 impl Account {
-    /// Whether this command may access keys of a database that its arguments do not name.
+    /// Whether this command may access keys in `db` that are not among its arguments.
     pub(crate) fn allows(
         &self,
         node: &Node,
@@ -327,7 +332,8 @@ impl NodeCall<'_> {
             .is_none_or(|account| account.allows(self.node, db, self.argv, access))
     }
 
-    /// The same for an access without which the command fails: a refusal is entered in `ACL LOG`.
+    /// Like [`Self::allows`], for an access that the command requires: a denial is recorded in
+    /// `ACL LOG`.
     pub(crate) fn requires(&self, db: DbIndex, access: Indirect<'_>) -> bool {
         let Some(account) = self.conn.account.as_ref().filter(|_| !self.allows(db, access)) else {
             return true;
@@ -349,7 +355,8 @@ impl NodeCall<'_> {
         false
     }
 
-    /// Requests between nodes reach any key. They are for `masteruser`, and for users with rights to all keys.
+    /// Inter-node requests can reach any key, so only `masteruser` and users with access to all
+    /// keys may send them.
     pub(crate) fn check_member_rights(&self) -> Result<(), CmdError> {
         let is_member = self
             .conn
@@ -364,20 +371,20 @@ impl NodeCall<'_> {
         match is_member || (0..self.node.keyspace.databases()).all(has_all) {
             true => Ok(()),
             false => Err(CmdError::text(
-                "NOPERM Only masteruser and users with rights to all keys may run this",
+                "NOPERM Only masteruser and users with access to all keys may run this",
             )),
         }
     }
 }
 
 impl Conn {
-    /// Whether its user may do everything. False also for who has not said who it is.
+    /// Whether the user is unrestricted. False for an unauthenticated client.
     #[inline]
     pub(crate) fn is_unlimited(&self) -> bool {
         self.account.as_ref().is_some_and(|account| account.unlimited.load(Ordering::Relaxed))
     }
 
-    /// Whether it has to be looked at more closely if its user may run this: it is not known at a glance.
+    /// Whether this command needs a full ACL check, because the cached fast path does not allow it.
     #[inline]
     pub(crate) fn is_to_be_checked(&self, id: CommandId, argv: Args<'_>) -> bool {
         let Some(account) = &self.account else { return true };
@@ -390,14 +397,14 @@ impl Conn {
         !shortcuts.is_some_and(|shortcuts| shortcuts.allow(id, argv))
     }
 
-    /// It is this user from now on.
+    /// Switches the connection to this user.
     pub(crate) fn become_user(&mut self, account: Option<Arc<Account>>) {
         self.client.account.store(account.clone());
         self.account = account;
         self.rights = Rights::default();
     }
 
-    /// What its user may do now.
+    /// The user's current permissions, refreshing the cache if stale.
     #[inline]
     fn rights(&mut self, registry: &Registry) -> Option<&User> {
         let account = self.account.as_ref()?;

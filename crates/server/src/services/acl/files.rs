@@ -1,4 +1,4 @@
-//! Users in files: `user` lines and `requirepass` of the settings, `aclfile`.
+//! Users in files: the configuration's `user` lines and `requirepass`, and `aclfile`.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use slotward_config::{Lines, Settings, plain_text, text_of};
 
 use super::{Acl, defaults};
 
-/// The default user, with the password that the settings say.
+/// Applies `requirepass` to the default user.
 pub(super) fn with_password(registry: &Registry, mut user: User, settings: &Settings) -> User {
     let password = settings.requirepass.as_slice();
     let rules: &[&[u8]] = match password {
@@ -19,27 +19,27 @@ pub(super) fn with_password(registry: &Registry, mut user: User, settings: &Sett
         _ => &[b"resetpass", &[b">", password].concat()],
     };
     for rule in rules {
-        user.apply(registry, defaults(settings), rule).expect("it is a rule");
+        user.apply(registry, defaults(settings), rule).expect("the rule is valid");
     }
     user
 }
 
-/// The default user as the settings alone make it.
+/// The default user as defined by `requirepass` alone.
 pub(super) fn plain_default(registry: &Registry, settings: &Settings) -> User {
     with_password(registry, User::unlimited(registry), settings)
 }
 
-/// The users that a node begins with.
+/// Loads the users at startup.
 ///
 /// # Errors
-/// When one of the rules is wrong, or the file cannot be read.
+/// If a rule is invalid or the file cannot be read.
 pub(super) fn at_the_start(registry: &Registry, settings: &Settings) -> anyhow::Result<Users> {
     let lines: Vec<_> = settings.user.bytes().collect();
     if !settings.aclfile.is_empty() {
         anyhow::ensure!(
             lines.is_empty(),
-            "Users stand in the configuration, and aclfile names a file of users: only one of both can hold. \
-             Move the lines to the file, or leave out aclfile."
+            "The configuration both defines users and sets aclfile: only one is allowed. Move the \
+             user lines to the ACL file, or remove aclfile."
         );
         return read(registry, settings).map_err(|error| {
             anyhow::anyhow!("Aborting Redis startup because of ACL errors: {error}")
@@ -52,7 +52,7 @@ pub(super) fn at_the_start(registry: &Registry, settings: &Settings) -> anyhow::
     for (name, user) in users.iter() {
         if !user.is_enabled() {
             let name = String::from_utf8_lossy(name);
-            tracing::info!("The user '{name}' is disabled: its rules do not say 'on'");
+            tracing::info!("The user '{name}' is disabled: its rules do not include 'on'");
         }
     }
     Ok(users)
@@ -61,7 +61,7 @@ pub(super) fn at_the_start(registry: &Registry, settings: &Settings) -> anyhow::
 /// The users of `aclfile`.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// Returns all errors found in the file.
 pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, String> {
     let file = &settings.aclfile;
     let bytes = fs::read(file)
@@ -73,14 +73,14 @@ pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, St
 /// Writes all users to `aclfile`. A crash leaves the old file or the new one.
 ///
 /// # Errors
-/// When a step fails; the old file is there then.
+/// On an I/O error; the old file stays intact.
 pub(super) fn save(acl: &Acl, settings: &Settings) -> io::Result<()> {
     slotward_system::replace_private(Path::new(&settings.aclfile), &acl.users().text())
 }
 
-/// What `CONFIG REWRITE` writes after `user`, word by word, beside the users that included files name: nothing if the
-/// users have a file of their own, or if there is only the default user as `requirepass` makes it. Also the names of
-/// included users that have changed.
+/// Returns the arguments of the `user` lines for `CONFIG REWRITE`, excluding users from included
+/// files. There are none if `aclfile` is set, or if only the default user exists, as defined by
+/// `requirepass`. Also returns the names of included users that have changed.
 pub(crate) fn lines(
     acl: &Acl,
     registry: &Registry,
@@ -104,7 +104,7 @@ pub(crate) fn lines(
     (lines.collect(), changed)
 }
 
-/// Names and rules of users that stand in the configuration.
+/// Splits the configuration's `user` lines into names and rules.
 fn split(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<Item = &[u8]>)> {
     lines.iter().filter_map(|line| {
         let (name, rules) = line.split_first()?;
@@ -112,18 +112,18 @@ fn split(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<I
     })
 }
 
-/// Where a node keeps the users that it was told of.
+/// The path of the node's cached copy of the cluster's users.
 pub(super) fn kept_at(settings: &Settings) -> PathBuf {
     format!("slotward-users-{}.acl", settings.own_port()).into()
 }
 
-/// The users that a node with sentinels was told of before it was started, if it was.
+/// Loads the cluster users cached by an earlier run, if any.
 pub(super) fn kept(registry: &Registry, settings: &Settings) -> Option<Users> {
     let text = fs::read(kept_at(settings)).ok()?;
     Some(read_kept(registry, settings, &text))
 }
 
-/// The users of a text of the cluster, which another version may have written.
+/// Parses the cluster's users, which another version may have written.
 pub(super) fn read_kept(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
     let default = plain_default(registry, settings);
     let (users, unknown) = Users::of_another_version(registry, default, text);

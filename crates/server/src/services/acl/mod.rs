@@ -1,11 +1,10 @@
-//! Who the connections are, and what they may do.
+//! Authentication and authorization of connections.
 //!
-//! All connections of a user share an [`Account`]: when its rights change, they change for each of them
-//! with its next command. Whoever may do everything is recognised by one flag and not asked further.
-//! Rules and checks are `slotward-acl`'s.
+//! All connections of a user share an [`Account`], so permission changes apply from each
+//! connection's next command. Unrestricted users are recognised by one flag and skip all checks.
+//! Rules and checks are in `slotward-acl`.
 //!
-//! **Invariant:** what a command that had to wait does, it does with the rights of the moment at which it
-//! runs.
+//! **Invariant:** a command that had to wait runs with the permissions in effect when it executes.
 
 mod cluster;
 mod commands;
@@ -35,23 +34,23 @@ pub(crate) use execution::admit;
 pub(crate) use files::lines;
 pub(crate) use strangers::Stranger;
 
-/// Why something is refused, as `ACL LOG` and `INFO` name it.
+/// Denial reasons, as named in `ACL LOG` and `INFO`.
 const REASONS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
 
-/// A user, as its connections share it.
+/// A user, shared by its connections.
 #[derive(Debug)]
 pub(crate) struct Account {
     /// The user's name.
     pub(crate) name: Box<[u8]>,
     user: ArcSwap<Grants>,
-    /// It may do everything.
+    /// Whether the user is unrestricted.
     unlimited: AtomicBool,
-    /// Raised when its rights change.
+    /// Incremented when the permissions change.
     version: AtomicU64,
 }
 
-/// A user, and what is known of its rights whatever the arguments are. That takes as much memory as there are commands,
-/// so it is worked out when a connection asks first: of many users, few are there.
+/// A user and its precomputed argument-independent permissions. Their size is proportional to the
+/// number of commands, so they are computed on first use: typically few users are connected.
 #[derive(Debug)]
 struct Grants {
     user: User,
@@ -84,54 +83,54 @@ impl Account {
 
     fn change(&self, user: User) {
         let unlimited = user.is_unlimited();
-        // Never unlimited while its rights are not.
+        // The flag must never be set while the permissions are restricted.
         self.unlimited.store(false, Ordering::SeqCst);
         self.user.store(Arc::new(user.into()));
         self.version.fetch_add(1, Ordering::SeqCst);
         self.unlimited.store(unlimited, Ordering::SeqCst);
     }
 
-    /// The name, as far as it is text.
+    /// The name, lossily converted to UTF-8.
     pub(crate) fn shown_name(&self) -> String {
         String::from_utf8_lossy(&self.name).into_owned()
     }
 
-    /// Whether who says nothing is this user.
+    /// Whether this user is enabled and needs no password.
     fn is_open(&self) -> bool {
         let user = self.user.load();
         user.is_enabled() && user.takes_any_password()
     }
 }
 
-/// What an account's user could do when its connection looked last: to see that nothing has changed takes less
-/// than to fetch it anew for every command.
+/// A connection's cached permissions. Checking the version is cheaper than reloading them for every
+/// command.
 #[derive(Debug, Default)]
 pub(crate) struct Rights {
     version: u64,
     known: Option<Arc<Grants>>,
 }
 
-/// The users of a node, and what was refused to them.
+/// A node's users and ACL log.
 #[derive(Debug)]
 pub(crate) struct Acl {
     accounts: RwLock<BTreeMap<Box<[u8]>, Arc<Account>>>,
-    /// Also among the accounts, always.
+    /// Always also present in `accounts`.
     default: Arc<Account>,
-    /// Who acts for the node itself: the master whose stream is applied.
+    /// The internal superuser, used to apply the master's replication stream.
     node: Arc<Account>,
     log: Mutex<Log>,
     denied: [AtomicU64; REASONS.len()],
-    /// Held while users are changed, so that none of two changes is lost.
+    /// Serializes user changes to prevent lost updates.
     changing: Mutex<()>,
     /// See [`Acl::version`].
     version: AtomicU64,
-    /// The client that has asked the cluster for the next change.
+    /// ID of the client that requested the pending cluster-wide change.
     asker: AtomicU64,
     pending: Mutex<Option<requirepass::Pending>>,
 }
 
 impl Acl {
-    /// The users that the settings and their files name; with sentinels, those of whom the node was told.
+    /// Loads the users from the configuration or, with sentinels, from the cached cluster users.
     pub(crate) fn new(
         registry: &Registry,
         settings: &Settings,
@@ -163,12 +162,13 @@ impl Acl {
         })
     }
 
-    /// Who a connection is that has said nothing yet, if it may be somebody.
+    /// The account of a connection that has not authenticated: the default user, if it needs no
+    /// password.
     pub(crate) fn newcomer(&self) -> Option<Arc<Account>> {
         self.default.is_open().then(|| self.default.clone())
     }
 
-    /// The user whose name is in the certificate that a connection has shown, if the settings say so.
+    /// The user named by the client certificate, if `tls-auth-clients-user` enables this.
     pub(crate) fn certified(
         &self,
         settings: &Settings,
@@ -178,12 +178,12 @@ impl Acl {
         self.account(name.as_bytes()).filter(|account| account.user.load().is_enabled())
     }
 
-    /// Who acts for the node itself.
+    /// The internal superuser.
     pub(crate) fn node(&self) -> Arc<Account> {
         self.node.clone()
     }
 
-    /// Whether strangers are let in as the default user.
+    /// Whether the default user needs no password.
     pub(crate) fn is_open(&self) -> bool {
         self.default.user.load().takes_any_password()
     }
@@ -206,36 +206,36 @@ impl Acl {
             .collect()
     }
 
-    /// Whether an account is one of the users still.
+    /// Whether the account still exists.
     fn has(&self, account: &Arc<Account>) -> bool {
         self.account(&account.name).is_some_and(|known| Arc::ptr_eq(&known, account))
     }
 
-    /// How often something was refused, by reason, as `INFO` tells it.
+    /// The number of denials with this reason, for `INFO`.
     pub(crate) fn denied(&self, reason: &str) -> u64 {
         let at = REASONS.iter().position(|known| *known == reason);
         at.map_or(0, |at| self.denied[at].load(Ordering::Relaxed))
     }
 }
 
-/// What new users may do with channels.
+/// The default channel permissions of new users.
 fn defaults(settings: &Settings) -> Defaults {
     Defaults { all_channels: settings.acl_pubsub_default == "allchannels" }
 }
 
 impl Acl {
-    /// The users are this version of the cluster's; 0 if they are the node's own.
+    /// The applied version of the cluster's users; 0 if the users are local.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whether this password gives a client all rights, as the default user.
+    /// Whether this password gives a client full access as the default user.
     pub(crate) fn grants_everything(&self, password: &[u8]) -> bool {
         self.default.unlimited.load(Ordering::Relaxed) && self.default.user.load().admits(password)
     }
 
-    /// Gives users other rights, creates those that are new, ends those that are gone.
-    /// `changing` is held.
+    /// Updates, creates and deletes users, and disconnects the clients of deleted ones. The caller
+    /// holds `changing`.
     fn put_in_force(&self, registry: &Registry, clients: &Clients, asker: u64, changes: Changes) {
         let mut gone: BTreeMap<Box<[u8]>, Arc<Account>> = BTreeMap::new();
         let mut accounts = self.accounts.write();
@@ -261,7 +261,7 @@ impl Acl {
             return;
         }
         for account in gone.values() {
-            // A command that is under way as we speak has no rights left either.
+            // Revoke the permissions of in-flight commands too.
             account.change(User::new(registry, Defaults::default()));
         }
         let of_gone = |client: &Client| {

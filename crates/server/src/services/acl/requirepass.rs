@@ -1,7 +1,8 @@
 //! `CONFIG SET requirepass`.
 //!
-//! Scripts for Redis send it to one node after the other, and log in to each with the old password. So where users are
-//! shared, it first changes only this node. After [`SHARE_AFTER`] the password becomes the cluster's.
+//! Scripts written for Redis send it to each node in turn, authenticating with the old password. So
+//! with cluster-wide users it first changes only this node, and is propagated after
+//! [`SHARE_AFTER`].
 //!
 //! ```text
 //! slotward-password-PORT   password rules, a line each: those that were replaced, then the pending ones
@@ -19,7 +20,7 @@ use super::{Acl, files};
 
 const SHARE_AFTER: Duration = Duration::from_secs(30);
 
-/// A password of the default user that only this node has yet.
+/// A password for the default user that has not been propagated yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     replaced: Vec<String>,
@@ -74,14 +75,15 @@ impl Acl {
             replaced.retain(|before| *before != rules);
             let text = format!("{}\n{rules}\n", replaced.join("\n"));
             if let Err(error) = slotward_system::replace_private(&path(settings), text.as_bytes()) {
-                tracing::error!(%error, "the new password cannot be kept for the next start");
+                tracing::error!(%error, "cannot save the new password to disk");
             }
             *pending = Some(Pending { replaced, rules, since: Instant::now() });
         }
         self.default.change(new);
     }
 
-    /// Keeps the pending password in the cluster's users, unless they have it or a newer one.
+    /// Applies the pending password on top of the cluster's users, unless they already have it or a
+    /// newer one.
     pub(super) fn merge_pending(
         &self,
         registry: &Registry,

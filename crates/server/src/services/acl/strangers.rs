@@ -1,4 +1,4 @@
-//! Users who come by HTTP: without a connection that remembers them.
+//! Stateless authentication of HTTP requests.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use slotward_resp::{Args, Span};
 use super::{Account, Acl};
 use crate::platform::clock;
 
-/// Somebody who says who it is.
+/// The credentials of an HTTP request.
 pub(crate) struct Stranger<'a> {
-    /// Where it comes from.
+    /// The client's address.
     pub(crate) from: IpAddr,
-    /// The name it gives.
+    /// The supplied username.
     pub(crate) user: &'a [u8],
-    /// The password it gives.
+    /// The supplied password.
     pub(crate) password: &'a [u8],
 }
 
-/// Of a name that is refused, so much is remembered.
+/// Maximum length of a rejected username in the ACL log.
 const NAME_KEPT_MAX: usize = 1024;
 
 impl Acl {
-    /// The stranger's account. If name or password are wrong, the log remembers.
+    /// Authenticates the credentials. Failures go to the ACL log.
     pub(crate) fn log_in(
         &self,
         stranger: &Stranger<'_>,
@@ -35,7 +35,7 @@ impl Acl {
         let account = self.account(stranger.user);
         let account = account.filter(|account| account.user.load().admits(stranger.password));
         if account.is_none() {
-            // The first of the reasons.
+            // Index 0 of `REASONS` is "auth".
             self.denied[0].fetch_add(1, Ordering::Relaxed);
             let event = Event {
                 reason: "auth",

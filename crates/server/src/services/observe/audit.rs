@@ -1,4 +1,4 @@
-//! What operators did, in the log: one line for each command whose row says so, with who sent it.
+//! The audit log: one line for each audited command, with the client that sent it.
 
 use parking_lot::Mutex;
 use slotward_commands::{AuditLimit, CommandId, Registry, audited_error, audited_text};
@@ -8,12 +8,12 @@ use slotward_types::UnixMillis;
 use crate::platform::clock;
 use crate::services::clients::Client;
 
-/// Writes these lines, and says how many it has left out.
+/// Writes rate-limited audit lines, and reports how many were suppressed.
 #[derive(Debug, Default)]
 pub(crate) struct Audit(Mutex<AuditLimit>);
 
 impl Audit {
-    /// Writes one, unless there are too many.
+    /// Logs a command, subject to the rate limit.
     pub(crate) fn note(
         &self,
         registry: &Registry,
@@ -37,7 +37,7 @@ impl Audit {
         );
     }
 
-    /// Says what was left out. To be called now and then.
+    /// Logs the counts of suppressed lines. Call periodically.
     pub(crate) fn tick(&self, registry: &Registry, now: UnixMillis) {
         for (id, count) in self.0.lock().take_left_out(now) {
             let command = registry.full_name(id).replace('|', " ");

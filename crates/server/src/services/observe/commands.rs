@@ -35,14 +35,14 @@ const TYPE: Arg = Arg::one_of(
     ],
 );
 
-/// Rows of the families.
+/// The command table rows.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
-        server("monitor", 1, ADMIN, "1.0.0", "Shows every command."),
+        server("monitor", 1, ADMIN, "1.0.0", "Streams commands as the node executes them."),
         Handler::Immediate(monitor),
     ),
     NodeCommand::container(
-        container("slowlog", Group::Server, "2.2.12", "Commands about the slow log."),
+        container("slowlog", Group::Server, "2.2.12", "Inspects or clears the slow log."),
         SLOWLOG,
     ),
     NodeCommand::container(
@@ -50,16 +50,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "commandlog",
             Group::Server,
             "8.1.0",
-            "Commands about the logs of commands that cost much.",
+            "Inspects or clears the logs of slow commands, large requests and large replies.",
         ),
         COMMANDLOG,
     ),
     NodeCommand::container(
-        container("latency", Group::Server, "2.8.13", "Commands about delays."),
+        container("latency", Group::Server, "2.8.13", "Inspects latency spikes and histograms."),
         LATENCY,
     ),
     NodeCommand::container(
-        container("hotkeys", Group::Server, "8.6.0", "Commands that find the keys that cost most."),
+        container(
+            "hotkeys",
+            Group::Server,
+            "8.6.0",
+            "Finds the keys that use the most CPU time or bandwidth.",
+        ),
         HOTKEYS,
     ),
 ];
@@ -67,20 +72,22 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 const SLOWLOG: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("get", -2, LOGS, "2.2.12", "Lists the last slow commands.")
+            server("get", -2, LOGS, "2.2.12", "Lists the most recent slow commands.")
                 .with_tips(&["request_policy:all_nodes", "nondeterministic_output"]),
             &[Arg::integer("count").optional()],
         ),
         Handler::Immediate(slowlog_get),
     ),
     NodeCommand::new(
-        server("len", 2, LOGS, "2.2.12", "Tells how many slow commands are remembered.").with_tips(
-            &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        ),
+        server("len", 2, LOGS, "2.2.12", "Returns the slow log's length.").with_tips(&[
+            "request_policy:all_nodes",
+            "response_policy:agg_sum",
+            "nondeterministic_output",
+        ]),
         Handler::Immediate(|call| log_len(call, Cost::Time)),
     ),
     NodeCommand::new(
-        server("reset", 2, LOGS, "2.2.12", "Forgets the slow commands.")
+        server("reset", 2, LOGS, "2.2.12", "Clears the slow log.")
             .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         Handler::Immediate(|call| log_reset(call, Cost::Time)),
     ),
@@ -96,7 +103,7 @@ const SLOWLOG: &[NodeCommand] = &[
 const COMMANDLOG: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("get", 4, LOGS, "8.1.0", "Lists the last commands of a log.")
+            server("get", 4, LOGS, "8.1.0", "Lists the most recent entries of a command log.")
                 .with_tips(&["request_policy:all_nodes", "nondeterministic_output"]),
             &[Arg::integer("count"), TYPE],
         ),
@@ -104,7 +111,7 @@ const COMMANDLOG: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         with_args(
-            server("len", 3, LOGS, "8.1.0", "Tells how long a log is.").with_tips(&[
+            server("len", 3, LOGS, "8.1.0", "Returns a command log's length.").with_tips(&[
                 "request_policy:all_nodes",
                 "response_policy:agg_sum",
                 "nondeterministic_output",
@@ -115,7 +122,7 @@ const COMMANDLOG: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         with_args(
-            server("reset", 3, LOGS, "8.1.0", "Forgets the commands of a log.")
+            server("reset", 3, LOGS, "8.1.0", "Clears a command log.")
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             &[TYPE],
         ),
@@ -135,85 +142,92 @@ const COMMANDLOG: &[NodeCommand] = &[
     ),
 ];
 
-const LATENCY: &[NodeCommand] =
-    &[
-        NodeCommand::new(
-            server("latest", 2, ADMIN, "2.8.13", "Lists the last delay of every kind.").with_tips(
-                &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-            ),
-            Handler::Immediate(latency_latest),
+const LATENCY: &[NodeCommand] = &[
+    NodeCommand::new(
+        server("latest", 2, ADMIN, "2.8.13", "Lists each event's most recent latency spike.")
+            .with_tips(&[
+                "nondeterministic_output",
+                "request_policy:all_nodes",
+                "response_policy:special",
+            ]),
+        Handler::Immediate(latency_latest),
+    ),
+    NodeCommand::new(
+        with_args(
+            server("history", 3, ADMIN, "2.8.13", "Lists an event's latency spikes.").with_tips(&[
+                "nondeterministic_output",
+                "request_policy:all_nodes",
+                "response_policy:special",
+            ]),
+            &[Arg::string("event")],
         ),
-        NodeCommand::new(
-            with_args(
-                server("history", 3, ADMIN, "2.8.13", "Lists the delays of one kind.").with_tips(
-                    &[
-                        "nondeterministic_output",
-                        "request_policy:all_nodes",
-                        "response_policy:special",
-                    ],
-                ),
-                &[Arg::string("event")],
-            ),
-            Handler::Immediate(latency_history),
+        Handler::Immediate(latency_history),
+    ),
+    NodeCommand::new(
+        with_args(
+            server("reset", -2, ADMIN, "2.8.13", "Clears recorded latency spikes.")
+                .with_tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
+            &[Arg::string("event").optional().multiple()],
         ),
-        NodeCommand::new(
-            with_args(
-                server("reset", -2, ADMIN, "2.8.13", "Forgets delays.")
-                    .with_tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
-                &[Arg::string("event").optional().multiple()],
-            ),
-            Handler::Immediate(latency_reset),
+        Handler::Immediate(latency_reset),
+    ),
+    NodeCommand::new(
+        with_args(
+            server(
+                "graph",
+                3,
+                ADMIN,
+                "2.8.13",
+                "Draws an event's latency spikes as an ASCII chart.",
+            )
+            .with_tips(&[
+                "nondeterministic_output",
+                "request_policy:all_nodes",
+                "response_policy:special",
+            ]),
+            &[Arg::string("event")],
         ),
-        NodeCommand::new(
-            with_args(
-                server("graph", 3, ADMIN, "2.8.13", "Draws the delays of one kind.").with_tips(&[
+        Handler::Immediate(latency_graph),
+    ),
+    NodeCommand::new(
+        server("doctor", 2, ADMIN, "2.8.13", "Reports likely causes of latency spikes.").with_tips(
+            &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
+        ),
+        Handler::Immediate(latency_doctor),
+    ),
+    NodeCommand::new(
+        with_args(
+            server("histogram", -2, ADMIN, "7.0.0", "Returns per-command latency histograms.")
+                .with_tips(&[
                     "nondeterministic_output",
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ]),
-                &[Arg::string("event")],
-            ),
-            Handler::Immediate(latency_graph),
+            &[Arg::string("command").optional().multiple()],
         ),
-        NodeCommand::new(
-            server("doctor", 2, ADMIN, "2.8.13", "Says what the delays may come from.").with_tips(
-                &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-            ),
-            Handler::Immediate(latency_doctor),
-        ),
-        NodeCommand::new(
-            with_args(
-                server("histogram", -2, ADMIN, "7.0.0", "Tells how long commands have taken.")
-                    .with_tips(&[
-                        "nondeterministic_output",
-                        "request_policy:all_nodes",
-                        "response_policy:special",
-                    ]),
-                &[Arg::string("command").optional().multiple()],
-            ),
-            Handler::Immediate(latency_histogram),
-        ),
-        NodeCommand::new(
-            server("help", 2, ANYTIME, "2.8.13", "Lists the subcommands."),
-            Handler::Immediate(|call| {
-                const FORMS: &[&str] = &[
-                    "LATEST",
-                    "HISTORY <event>",
-                    "GRAPH <event>",
-                    "DOCTOR",
-                    "RESET [<event> ...]",
-                    "HISTOGRAM [<command> ...]",
-                ];
-                help(call, "LATENCY", FORMS);
-                Ok(())
-            }),
-        ),
-    ];
+        Handler::Immediate(latency_histogram),
+    ),
+    NodeCommand::new(
+        server("help", 2, ANYTIME, "2.8.13", "Lists the subcommands."),
+        Handler::Immediate(|call| {
+            const FORMS: &[&str] = &[
+                "LATEST",
+                "HISTORY <event>",
+                "GRAPH <event>",
+                "DOCTOR",
+                "RESET [<event> ...]",
+                "HISTOGRAM [<command> ...]",
+            ];
+            help(call, "LATENCY", FORMS);
+            Ok(())
+        }),
+    ),
+];
 
 const HOTKEYS: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("start", -2, KEYS, "8.6.0", "Begins to look for hot keys."),
+            server("start", -2, KEYS, "8.6.0", "Starts tracking hot keys."),
             &[
                 Arg::block(
                     "metrics",
@@ -235,11 +249,11 @@ const HOTKEYS: &[NodeCommand] = &[
         Handler::Immediate(hotkeys_start),
     ),
     NodeCommand::new(
-        server("stop", 2, KEYS, "8.6.0", "Ends the look for hot keys and keeps what was found."),
+        server("stop", 2, KEYS, "8.6.0", "Stops tracking hot keys and keeps the results."),
         Handler::Immediate(hotkeys_stop),
     ),
     NodeCommand::new(
-        server("reset", 2, KEYS, "8.6.0", "Forgets what was found."),
+        server("reset", 2, KEYS, "8.6.0", "Discards the hot key results."),
         Handler::Immediate(hotkeys_reset),
     ),
     NodeCommand::new(
@@ -314,7 +328,7 @@ fn latency_latest(call: &mut NodeCall<'_>) -> CommandResult {
     let events = call.node.observe.latency.all();
     call.reply.array(events.len());
     for (event, series) in events {
-        let last = series.samples.back().expect("a kind begins with a sample");
+        let last = series.samples.back().expect("a series is never empty");
         call.reply.array(4);
         call.reply.bulk(event.as_bytes());
         call.reply.integer(last.at_s);
@@ -358,7 +372,7 @@ fn latency_doctor(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Of a container, all subcommands are told.
+/// A container command selects all its subcommands.
 fn latency_histogram(call: &mut NodeCall<'_>) -> CommandResult {
     let registry = call.node.commands.registry();
     let wanted: Vec<String> =
@@ -403,7 +417,8 @@ impl Options<'_, '_> {
             .ok_or(CmdError::text(otherwise))
     }
 
-    /// Which metrics are wanted. Unknown ones are passed over: newer clients may know more.
+    /// Parses the requested metrics. Unknown ones are ignored, for compatibility with newer
+    /// clients.
     fn metrics(&mut self) -> Result<[bool; 2], CmdError> {
         let count = self.number(1, i64::MAX, "ERR METRICS count must be positive")?;
         let mut metrics = [false; 2];
@@ -612,7 +627,7 @@ fn write_field(field: &Field<'_>, reply: &mut Reply) {
     }
 }
 
-/// First and last slots of what is selected: all, if nothing is.
+/// The selected slots as inclusive ranges; all slots if none is selected.
 fn ranges_of(slots: &[Slot]) -> Vec<(u16, u16)> {
     if slots.is_empty() {
         return vec![(0, Slot::COUNT - 1)];

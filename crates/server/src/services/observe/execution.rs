@@ -1,4 +1,4 @@
-//! What becomes of a command that deserves attention.
+//! Records executed commands for the command logs, `LATENCY`, `MONITOR` and `HOTKEYS`.
 
 use slotward_commands::{CommandId, Flags};
 use slotward_config::Settings;
@@ -13,7 +13,7 @@ use crate::platform::clock;
 use crate::services::clients::mark;
 
 impl ExecutionContext<'_> {
-    /// A command that deserves attention was executed.
+    /// Records an executed command that crossed a threshold or is being monitored.
     #[cold]
     pub(crate) fn attend(&mut self, id: CommandId, ticks: u64, reply_bytes: usize, argv: Args<'_>) {
         let node = self.node;
@@ -34,7 +34,7 @@ impl ExecutionContext<'_> {
         if !node.observe.has_watchers() {
             return;
         }
-        // A script was shown before it ran, who waited, when the wait began.
+        // A script was sent to monitors before it ran, and a blocked command when it blocked.
         let has_waited = self.conn.mailbox.client().id != self.conn.client.id;
         if !has_waited && !info.flags.has(Flags::SKIP_MONITOR) {
             self.show(id, argv);
@@ -44,7 +44,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Enters a command in the logs of what it had too much of.
+    /// Adds a command to each log whose threshold it reached.
     fn log(&self, settings: &Settings, id: CommandId, costs: [u64; 3], argv: Args<'_>) {
         let limits = [
             (settings.slowlog_log_slower_than, settings.slowlog_max_len),
@@ -68,7 +68,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Shows a command to those who monitor the node. What is for operators is not shown.
+    /// Sends a command to `MONITOR` clients. Admin commands are omitted.
     #[cold]
     pub(crate) fn show(&mut self, id: CommandId, argv: Args<'_>) {
         let row = self.node.commands.registry().command(id);
@@ -85,18 +85,18 @@ impl ExecutionContext<'_> {
             false => format!("{} {}", self.conn.db.0, client.address()),
         };
         self.node.observe.monitors.show(&self.node.pubsub, &from, row.secrets.shown(argv));
-        // Who makes more lines than are read is held up.
+        // Apply backpressure to a client that produces lines faster than monitors read them.
         self.conn.published = true;
     }
 
-    /// Which arguments are keys. Those that name none as they should have none.
+    /// Returns the indexes of the key arguments; none if the command is malformed.
     fn keys(&self, id: CommandId, argv: Args<'_>) -> Vec<usize> {
         let mut indexes = Vec::new();
         let _ = self.node.commands.registry().keys_of(id, argv, &mut indexes);
         indexes
     }
 
-    /// Adds what a command has cost to its slot, if its keys have one.
+    /// Charges a command's costs to its slot, if all its keys are in one.
     fn charge_slot(&self, id: CommandId, costs: Costs, argv: Args<'_>) {
         let mut slots = self.keys(id, argv).into_iter().map(|index| slot_of(&argv[index]));
         if let Some(slot) = slots.next()
@@ -106,7 +106,7 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Counts the keys of a command, if somebody wants to know the hot ones.
+    /// Records a command's keys if hot key tracking is active.
     fn note_keys(&self, id: CommandId, cost: [u64; 2], argv: Args<'_>) {
         let mut hot_keys = self.node.observe.hot_keys.lock();
         let Some(session) = hot_keys.as_mut().filter(|session| session.until.is_none()) else {

@@ -1,17 +1,16 @@
-//! How long commands take: a histogram per command and worker, added up when somebody asks.
+//! Command latency histograms: one per command and worker, merged on demand.
 //!
-//! A bucket spans a sixteenth of a power of two of processor ticks, so what is told of a duration is
-//! too much by 6 % at most.
+//! Each power of two of CPU ticks has 16 buckets, so a reported duration is at most 6 % too high.
 
 use std::sync::OnceLock;
 
 use crate::platform::clock;
 use crate::services::stats::Counter;
 
-/// Buckets of a power of two, as a power of two.
+/// Log2 of the number of sub-buckets per power of two.
 const PARTS_LOG2: u32 = 4;
 const PARTS: usize = 1 << PARTS_LOG2;
-/// Durations below two to this power of ticks are not told apart, nor those beyond the other one.
+/// Log2 of the tick range; durations outside it are clamped.
 const LOWEST_LOG2: u32 = 6;
 const HIGHEST_LOG2: u32 = 46;
 const BUCKETS: usize = (HIGHEST_LOG2 - LOWEST_LOG2) as usize * PARTS;
@@ -49,7 +48,7 @@ fn bucket_of(ticks: u64) -> usize {
     (log2 - LOWEST_LOG2) as usize * PARTS + part
 }
 
-/// Histograms added up.
+/// Merged histograms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Durations(Vec<u64>);
 
@@ -60,23 +59,23 @@ impl Default for Durations {
 }
 
 impl Durations {
-    /// Adds what a worker has counted.
+    /// Merges in a worker's histogram.
     pub(crate) fn add(&mut self, histogram: &Histogram) {
         let buckets = histogram.0.get().map_or(&[][..], |buckets| buckets);
         self.0.iter_mut().zip(buckets).for_each(|(sum, counter)| *sum += counter.get());
     }
 
-    /// Takes off what had been counted at an earlier moment.
+    /// Subtracts an earlier snapshot.
     pub(crate) fn less(&mut self, base: &Durations) {
         self.0.iter_mut().zip(&base.0).for_each(|(sum, base)| *sum -= base);
     }
 
-    /// How many executions there were.
+    /// The number of executions.
     pub(crate) fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// Buckets that are not empty: microseconds at their end, and how many executions.
+    /// The non-empty buckets: upper bound in microseconds, and count.
     fn filled(&self) -> impl Iterator<Item = (f64, u64)> {
         let per_micro = clock::ticks_per_micro();
         self.0.iter().enumerate().filter(|(_, count)| **count > 0).map(move |(index, count)| {
@@ -87,7 +86,7 @@ impl Durations {
         })
     }
 
-    /// The microseconds within which this share of the executions, in percent, was done.
+    /// Returns the given latency percentile in microseconds.
     pub(crate) fn percentile(&self, percent: f64) -> f64 {
         let wanted = ((percent / 100.0 * self.count() as f64).ceil() as u64).max(1);
         let mut seen = 0;
@@ -102,8 +101,8 @@ impl Durations {
         last
     }
 
-    /// Microseconds that grow by factors of two, and how many executions took no longer; steps in which
-    /// nothing is added are left out. The bounds are those that Redis prints.
+    /// Returns cumulative counts for doubling bounds in microseconds, omitting empty buckets. The
+    /// bounds match Redis's.
     pub(crate) fn steps(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut sum = 0;

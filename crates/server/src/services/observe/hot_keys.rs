@@ -1,7 +1,7 @@
-//! `HOTKEYS`: which keys the node spends its time and its bytes on, while somebody wants to know.
+//! `HOTKEYS`: on-demand tracking of the keys that use the most CPU time and network bytes.
 //!
-//! Every key is counted in a sketch, which never tells less than the truth; the keys with the highest
-//! counts are kept by name. So memory does not grow with the number of keys.
+//! Every key is counted in a count-min sketch, which never underestimates, and only the top keys
+//! are stored by name. Memory usage is independent of the number of keys.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -11,16 +11,16 @@ use slotward_types::{Millis, Slot, UnixMillis};
 const ROWS: usize = 4;
 const WIDTH: usize = 1 << 13;
 
-/// What is measured of keys; an index into what is kept for each.
+/// A tracked metric; indexes the per-metric arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Metric {
-    /// Time, in processor ticks.
+    /// Time, in CPU ticks.
     Processor,
     /// Bytes of requests and replies.
     Network,
 }
 
-/// Sums by key, for the keys with the largest.
+/// The top keys by total.
 #[derive(Debug)]
 struct Top {
     count: usize,
@@ -38,7 +38,7 @@ impl Top {
     fn add(&mut self, key: &[u8], hash: u64, amount: u64) {
         let mut sum = u64::MAX;
         for row in 0..ROWS {
-            // Rows differ by the part of the hash that they use.
+            // Each row uses different bits of the hash.
             let column = (hash >> (13 * row)) as usize % WIDTH;
             let counter = &mut self.sketch[row * WIDTH + column];
             *counter += amount;
@@ -66,44 +66,45 @@ impl Top {
     }
 }
 
-/// What somebody wants to know.
+/// The options of `HOTKEYS START`.
 #[derive(Debug, Clone)]
 pub(crate) struct Wish {
-    /// Which metrics, by [`Metric`].
+    /// The enabled metrics, by [`Metric`].
     pub(crate) metrics: [bool; 2],
-    /// How many keys are told of.
+    /// The number of keys to report.
     pub(crate) count: usize,
-    /// After how long it ends by itself.
+    /// Time after which tracking stops automatically.
     pub(crate) duration: Option<Millis>,
-    /// One command of so many is looked at.
+    /// Sample one in this many commands.
     pub(crate) sample: u64,
-    /// Only keys of these slots, ascending; none stands for all.
+    /// The slots to track, ascending; empty means all.
     pub(crate) slots: Vec<Slot>,
 }
 
-/// Sums of what was executed meanwhile, whatever the keys, by [`Metric`].
+/// Session totals across all keys, by [`Metric`].
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sums {
     /// All commands.
     pub(crate) all: [u64; 2],
-    /// Those that touched the slots asked for.
+    /// Commands on the selected slots.
     pub(crate) selected: [u64; 2],
-    /// Those of them that were looked at.
+    /// Sampled commands on the selected slots.
     pub(crate) sampled: [u64; 2],
 }
 
-/// A look at the keys.
+/// A hot key tracking session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// What was asked for.
+    /// The session's options.
     pub(crate) wish: Wish,
     /// When it began.
     pub(crate) since: UnixMillis,
     /// When it ended, if it has.
     pub(crate) until: Option<UnixMillis>,
-    /// Processor time of the process when it began, then what it used: user and system, in seconds.
+    /// User and system CPU seconds of the process: the baseline while running, the amount used once
+    /// stopped.
     pub(crate) processor: [f64; 2],
-    /// What was executed.
+    /// Totals of the executed commands.
     pub(crate) sums: Sums,
     tops: [Option<Top>; 2],
     hasher: RandomState,
@@ -111,7 +112,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Begins to look.
+    /// Starts a session.
     pub(crate) fn new(wish: Wish, now: UnixMillis, processor: [f64; 2]) -> Session {
         let tops = wish.metrics.map(|wanted| wanted.then(|| Top::new(wish.count)));
         Session {
@@ -126,13 +127,13 @@ impl Session {
         }
     }
 
-    /// Whether the time that was asked for is over.
+    /// Whether the session has stopped or reached its duration.
     pub(crate) fn is_over(&self, now: UnixMillis) -> bool {
         self.until.is_some()
             || self.wish.duration.is_some_and(|most| now.0 - self.since.0 >= most.0 as i64)
     }
 
-    /// Ends it; what was seen is kept.
+    /// Stops the session and keeps its results.
     pub(crate) fn stop(&mut self, now: UnixMillis, processor: [f64; 2]) {
         if self.until.is_none() {
             let end = self.wish.duration.map_or(now.0, |most| self.since.0 + most.0 as i64);
@@ -141,7 +142,7 @@ impl Session {
         }
     }
 
-    /// A command with these keys was executed, at this cost.
+    /// Records a command's cost against its keys.
     pub(crate) fn note<'k>(
         &mut self,
         cost: [u64; 2],
@@ -165,14 +166,14 @@ impl Session {
             let hash = self.hasher.hash_one(key);
             for (top, amount) in self.tops.iter_mut().zip(cost) {
                 if let Some(top) = top {
-                    // What was looked at stands for what was not.
+                    // Scale by the sampling ratio.
                     top.add(key, hash, amount * self.wish.sample);
                 }
             }
         }
     }
 
-    /// The keys with the highest sums of a metric, if it was asked for.
+    /// The top keys for a metric, if it is enabled.
     pub(crate) fn ranked(&self, metric: Metric) -> Option<Vec<(&[u8], u64)>> {
         self.tops[metric as usize].as_ref().map(Top::ranked)
     }

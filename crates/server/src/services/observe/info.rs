@@ -1,4 +1,4 @@
-//! What metrics tell of the logs and of delays.
+//! `INFO` fields for the command log and latency metrics.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use slotward_config::Settings;
 use super::{Cost, Observe};
 
 impl Observe {
-    /// Appends it as lines of `INFO`.
+    /// Appends the fields as `INFO` lines.
     pub(crate) fn info(&self, settings: &Settings, out: &mut String) {
         let length = |cost: Cost| self.logs[cost as usize].len() as i64;
         let (last_id, last_micros) = self.logs[Cost::Time as usize].last().unwrap_or_default();

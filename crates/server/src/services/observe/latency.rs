@@ -1,40 +1,40 @@
-//! Moments in which somebody was held up: the events of `LATENCY`.
+//! Latency spikes: the events of `LATENCY`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
 use parking_lot::Mutex;
 
-/// Samples kept of each kind, one a second at most.
+/// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;
 /// Rows and columns of a graph.
 const ROWS: usize = 4;
 const COLUMNS: usize = 80;
 
-/// When something took long, and how long.
+/// The time and duration of a latency spike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) at_s: i64,
     /// Milliseconds.
     pub(crate) ms: u64,
 }
 
-/// Samples of one kind.
+/// The samples of one event.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Series {
-    /// The last ones, oldest first.
+    /// The most recent samples, oldest first.
     pub(crate) samples: VecDeque<Sample>,
-    /// The longest ever.
+    /// The all-time maximum.
     pub(crate) max_ms: u64,
 }
 
-/// What took longer than `latency-monitor-threshold`, by kind.
+/// Spikes that reached `latency-monitor-threshold`, by event.
 #[derive(Debug, Default)]
 pub(crate) struct Latency(Mutex<BTreeMap<&'static str, Series>>);
 
 impl Latency {
-    /// Notes that something took so long; of one second, the longest is kept.
+    /// Records a spike. Only the longest in each second is kept.
     pub(crate) fn note(&self, event: &'static str, sample: Sample) {
         let mut events = self.0.lock();
         let series = events.entry(event).or_default();
@@ -48,19 +48,19 @@ impl Latency {
         }
     }
 
-    /// All kinds of which there are samples.
+    /// All events that have samples.
     pub(crate) fn all(&self) -> Vec<(&'static str, Series)> {
         self.0.lock().iter().map(|(event, series)| (*event, series.clone())).collect()
     }
 
-    /// The samples of a kind.
+    /// The samples of an event.
     pub(crate) fn series(&self, event: &[u8]) -> Option<Series> {
         let events = self.0.lock();
         let found = events.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event));
         found.map(|(_, series)| series.clone())
     }
 
-    /// Forgets these kinds, or all of them. How many there were.
+    /// Clears the given events, or all if none is given. Returns the number cleared.
     pub(crate) fn reset(&self, events: &[&[u8]]) -> usize {
         let mut known = self.0.lock();
         let before = known.len();
@@ -72,7 +72,7 @@ impl Latency {
     }
 }
 
-/// A picture of a series, made of letters.
+/// Renders a series as an ASCII chart.
 pub(crate) fn graph(event: &str, series: &Series, now_s: i64) -> String {
     let shown: Vec<Sample> = series.samples.iter().rev().take(COLUMNS).rev().copied().collect();
     let high = shown.iter().map(|sample| sample.ms).max().unwrap_or(0);
@@ -120,66 +120,66 @@ fn ago(seconds: i64) -> String {
     }
 }
 
-/// What can be done about events whose names begin so.
+/// Advice by event name prefix.
 const ADVICE: &[(&str, &str)] = &[
     (
         "command",
-        "SLOWLOG GET names the commands; see that slowlog-log-slower-than is not above \
-      latency-monitor-threshold. Large collections are read in parts (SCAN, ranges).",
+        "SLOWLOG GET lists the commands; check that slowlog-log-slower-than is not above \
+      latency-monitor-threshold. Read large collections incrementally (SCAN, ranges).",
     ),
     (
         "fast-command",
-        "Commands that do little took long, so the process did not get its processor: \
+        "Cheap commands were slow, so the process was starved of CPU: \
       look for other load on the machine, and measure with redis-cli --intrinsic-latency 10.",
     ),
     (
         "script",
-        "Scripts ran for long, and others waited for their keys: have them do less at a time. \
+        "Slow scripts blocked commands on their keys: do less work per call. \
       SLOWLOG GET shows which ones.",
     ),
     (
         "slot-wait",
-        "Commands waited for others that use keys of the same slot: spread a hot key or hash tag \
-      over several. HOTKEYS finds it; so does a long script that SLOWLOG GET shows.",
+        "Commands contended for the same slot: spread a hot key or hash tag over several slots. \
+         Find it with HOTKEYS, or look for a slow script in SLOWLOG GET.",
     ),
     (
         "client-output",
-        "Clients did not read their replies: CLIENT LIST shows them (omem). They ask for too much at \
+        "Clients did not read their replies: CLIENT LIST shows them (omem). They request too much data at \
       once, or are overloaded themselves.",
     ),
     (
         "snapshot-pressure",
-        "Writers waited for a snapshot, since its disk or replica is too slow for them: save at quieter \
+        "Writers were stalled by a snapshot whose disk or replica cannot keep up: save at quieter \
       times (save), on a replica, or on a faster disk.",
     ),
     (
         "aof",
-        "The disk held the log up: use a local SSD, or another appendfsync; \
-      no-appendfsync-on-rewrite spares the disk while the log is rewritten.",
+        "The disk stalled the AOF: use a local SSD or a different appendfsync policy; \
+         no-appendfsync-on-rewrite reduces disk load during a rewrite.",
     ),
     (
         "expire",
-        "Many keys ended at once, or large ones: spread their times, and see \
+        "Many or large keys expired at once: add jitter to their TTLs, and see \
       active-expire-effort and lazyfree-lazy-expire.",
     ),
     (
         "eviction",
-        "Keys had to go so that new ones fit: raise maxmemory, or add masters. For single long \
+        "Keys were evicted to free memory: raise maxmemory, or add masters. For single long \
       cycles see maxmemory-eviction-tenacity and lazyfree-lazy-eviction.",
     ),
 ];
 
-/// What the events say about the node, for people.
+/// Builds the `LATENCY DOCTOR` report.
 pub(crate) fn diagnosis(events: &[(&'static str, Series)], threshold_ms: u64) -> String {
     if events.is_empty() && threshold_ms == 0 {
         return "Latency is not being monitored. CONFIG SET latency-monitor-threshold \
-                <milliseconds> begins to note what takes longer.\n"
+                <milliseconds> enables it.\n"
             .to_owned();
     }
     if events.is_empty() {
         return format!("Nothing has taken {threshold_ms} ms or more. All is well.\n");
     }
-    let mut out = String::from("These events held clients up:\n\n");
+    let mut out = String::from("These events stalled clients:\n\n");
     for (number, (event, series)) in events.iter().enumerate() {
         let count = series.samples.len().max(1) as u64;
         let average = series.samples.iter().map(|sample| sample.ms).sum::<u64>() / count;
@@ -196,7 +196,7 @@ pub(crate) fn diagnosis(events: &[(&'static str, Series)], threshold_ms: u64) ->
             series.max_ms,
         );
     }
-    out.push_str("\nWhat may help:\n\n");
+    out.push_str("\nSuggestions:\n\n");
     for (prefix, text) in ADVICE {
         if events.iter().any(|(event, _)| event.starts_with(prefix)) {
             let _infallible = writeln!(out, "- {text}");

@@ -1,22 +1,22 @@
-//! The logs of commands that cost much: time, bytes sent, bytes answered.
+//! The command logs: slow commands, large requests and large replies.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use slotward_resp::Reply;
 
-/// What is kept: a slow command is often a huge one.
+/// Size limits of a log. A slow command is often a huge one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Room {
-    /// Commands.
+    /// Maximum number of entries.
     pub(crate) entries: u64,
-    /// Arguments of each.
+    /// Maximum arguments per entry.
     pub(crate) args: usize,
-    /// Bytes of each of those.
+    /// Maximum bytes per argument.
     pub(crate) arg_bytes: usize,
 }
 
-/// What a command had too much of.
+/// The cost that a log tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cost {
     /// Microseconds.
@@ -28,10 +28,10 @@ pub(crate) enum Cost {
 }
 
 impl Cost {
-    /// All of them; a cost is an index into what is kept for each.
+    /// All variants, in the order of the per-cost arrays.
     pub(crate) const ALL: [Cost; 3] = [Cost::Time, Cost::Request, Cost::Reply];
 
-    /// The log that `COMMANDLOG` calls so.
+    /// Parses a `COMMANDLOG` type name.
     pub(crate) fn named(name: &[u8]) -> Option<Cost> {
         const NAMES: [&[u8]; 3] = [b"slow", b"large-request", b"large-reply"];
         let index = NAMES.iter().position(|known| known.eq_ignore_ascii_case(name))?;
@@ -39,7 +39,7 @@ impl Cost {
     }
 }
 
-/// A command that cost much.
+/// A logged command.
 #[derive(Debug)]
 struct Entry {
     id: u64,
@@ -50,14 +50,14 @@ struct Entry {
     name: String,
 }
 
-/// Who sent a command, and when.
+/// The client that sent a command, and the time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sender<'a> {
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(crate) at_s: i64,
     /// The client's address.
     pub(crate) address: &'a str,
-    /// What it has called itself.
+    /// The client's name.
     pub(crate) name: &'a str,
 }
 
@@ -74,7 +74,7 @@ struct Kept {
 }
 
 impl CommandLog {
-    /// Enters a command; the oldest go when there is no room for them.
+    /// Adds a command, dropping the oldest entries beyond the limit.
     pub(crate) fn enter<'a>(
         &self,
         room: Room,
@@ -96,18 +96,18 @@ impl CommandLog {
         kept.entries.truncate(usize::try_from(room.entries).unwrap_or(usize::MAX));
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.kept.lock().entries.len()
     }
 
-    /// Number and cost of the newest entry.
+    /// The ID and cost of the newest entry.
     pub(crate) fn last(&self) -> Option<(u64, u64)> {
         self.kept.lock().entries.front().map(|entry| (entry.id, entry.cost))
     }
 
-    /// The number of the newest entry, and of all from this number on the largest cost with the name of its command:
-    /// the rest of it belongs to a client.
+    /// Returns the newest ID, and the cost and command name of the costliest entry from `id` on.
+    /// Arguments are omitted because they are client data.
     pub(crate) fn slowest_since(&self, id: u64) -> Option<(u64, u64, String)> {
         let kept = self.kept.lock();
         let newest = kept.entries.front().filter(|entry| entry.id >= id)?.id;
@@ -117,7 +117,7 @@ impl CommandLog {
         Some((newest, most.cost, name.unwrap_or_default()))
     }
 
-    /// Forgets the entries; their numbers are not used again.
+    /// Clears the entries. IDs are not reused.
     pub(crate) fn reset(&self) {
         self.kept.lock().entries.clear();
     }

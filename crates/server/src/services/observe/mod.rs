@@ -1,9 +1,10 @@
-//! Watching what is executed: logs of commands that cost much, `MONITOR`, latencies, hot keys.
+//! Command observability: command logs, `MONITOR`, latency monitoring and hot keys.
 //!
-//! Every command ends in `ExecutionContext::settle`, which compares two numbers with an [`Attention`]. Only who
-//! exceeds it comes here (`execution`); while somebody wants to see every command, all do.
+//! Every command ends in `ExecutionContext::settle`, which compares its duration and reply size
+//! with the [`LogThresholds`]. Only commands that reach them take the slow path in `execution`;
+//! while `MONITOR` or `HOTKEYS` is active, all do.
 //!
-//! **Invariant:** what a row calls secret is seen by nobody.
+//! **Invariant:** arguments that the command table marks as secret are never exposed.
 
 mod audit;
 mod commands;
@@ -37,34 +38,34 @@ use monitor::Monitors;
 use notices::Notices;
 use slot_costs::SlotCosts;
 
-/// All that is watched of a node.
+/// A node's observability state.
 #[derive(Debug, Default)]
 pub(crate) struct Observe {
     /// By [`Cost`].
     logs: [CommandLog; 3],
     latency: Latency,
-    /// Microseconds of this second, by [`Storm`].
+    /// Microseconds spent in the current second, by [`Storm`].
     storms: [AtomicU64; 2],
     pub(crate) audit: Audit,
     monitors: Monitors,
     notices: Notices,
     hot_keys: Mutex<Option<Session>>,
-    /// How many want to see every command.
+    /// The number of monitors and running hot key sessions.
     watchers: AtomicUsize,
     pub(crate) slot_costs: SlotCosts,
 }
 
-/// Work in many pieces that can take all the time of a worker.
+/// Background work whose many short cycles can saturate a worker.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Storm {
-    /// Keys go because memory is used up.
+    /// Key eviction.
     Eviction,
-    /// Keys go because their time has come.
+    /// Active expiry.
     Expiry,
 }
 
 impl Storm {
-    /// The event of one piece, as Redis calls it.
+    /// The latency event for one cycle, named as in Redis.
     fn piece(self) -> &'static str {
         match self {
             Storm::Eviction => "eviction-cycle",
@@ -72,7 +73,7 @@ impl Storm {
         }
     }
 
-    /// The event of all pieces of a second.
+    /// The latency event for all cycles within a second.
     fn name(self) -> &'static str {
         match self {
             Storm::Eviction => "eviction-storm",
@@ -81,19 +82,19 @@ impl Storm {
     }
 }
 
-/// From what on a command is looked at more closely.
+/// Thresholds at which a command is considered for logging.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attention {
-    /// Ticks that it took.
+    /// Duration in ticks.
     pub(crate) ticks: u64,
-    /// Bytes of its reply.
+    /// Reply size.
     pub(crate) reply_bytes: usize,
-    /// Bytes that its client has sent together.
+    /// Size of the client's whole input batch.
     input_bytes: usize,
 }
 
 impl Attention {
-    /// What these settings ask for.
+    /// Derives the thresholds from the settings.
     pub(crate) fn of(settings: &Settings) -> Attention {
         let latency = settings.latency_monitor_threshold.saturating_mul(1000);
         let slow = u64::try_from(settings.slowlog_log_slower_than).ok();
@@ -108,19 +109,19 @@ impl Attention {
         }
     }
 
-    /// The same for commands of a client that has sent so much together.
+    /// Adjusts the thresholds for a batch of `bytes`: every command of a large batch is inspected.
     pub(crate) fn to_input(self, bytes: usize) -> Attention {
         if bytes >= self.input_bytes { Attention { ticks: 0, ..self } } else { self }
     }
 }
 
-/// Whether it is counted what the commands of each slot cost.
+/// Whether per-slot statistics are enabled.
 fn counts_slots(settings: &Settings) -> bool {
     settings.cluster_enabled && settings.cluster_slot_stats_enabled
 }
 
 impl Observe {
-    /// What commands are compared with now; `usual`: what the settings ask for.
+    /// The thresholds in effect, given the configured ones.
     #[inline]
     pub(crate) fn attention(&self, usual: Attention) -> Attention {
         match self.has_watchers() {
@@ -129,13 +130,13 @@ impl Observe {
         }
     }
 
-    /// Whether somebody wants to see every command.
+    /// Whether `MONITOR` or `HOTKEYS` needs every command.
     #[inline]
     pub(crate) fn has_watchers(&self) -> bool {
         self.watchers.load(Ordering::Relaxed) > 0
     }
 
-    /// Something took so long; it is remembered if that is long.
+    /// Records a latency sample if it reaches the threshold.
     pub(crate) fn note_latency(&self, settings: &Settings, event: &'static str, ms: u64) {
         let threshold = settings.latency_monitor_threshold;
         if threshold > 0 && ms >= threshold {
@@ -143,14 +144,14 @@ impl Observe {
         }
     }
 
-    /// A piece of work that no client asked for has held a worker for so long. It is an event by itself if it was long,
-    /// and together with the other pieces of the same second: in a storm each of them is short.
+    /// Records a background cycle that occupied a worker for `took`. It counts both on its own and
+    /// towards the current second's total, because in a storm each cycle is short.
     pub(crate) fn note_piece(&self, settings: &Settings, storm: Storm, took: Duration) {
         self.note_latency(settings, storm.piece(), took.as_millis() as u64);
         self.storms[storm as usize].fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// A second is over.
+    /// Records and resets the per-second totals.
     pub(crate) fn end_second(&self, settings: &Settings) {
         for storm in [Storm::Eviction, Storm::Expiry] {
             let micros = self.storms[storm as usize].swap(0, Ordering::Relaxed);
@@ -158,21 +159,21 @@ impl Observe {
         }
     }
 
-    /// A connection wants to see all commands.
+    /// Puts a connection in `MONITOR` mode.
     fn monitor(&self, client: &Client) {
         if self.monitors.enter(client) {
             self.watchers.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// A connection ends, or begins anew.
+    /// Takes a closed or reset connection out of `MONITOR` mode.
     pub(crate) fn forget(&self, client: &Client) {
         if client.is(mark::MONITOR) && self.monitors.leave(client) {
             self.watchers.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// Ends a look at the keys whose time is over. To be called now and then.
+    /// Stops a hot key session that has reached its duration. Call periodically.
     pub(crate) fn tick(&self, now: UnixMillis) {
         if self.has_watchers()
             && let Some(session) = &mut *self.hot_keys.lock()
@@ -190,7 +191,7 @@ impl Observe {
     }
 }
 
-/// Processor time that the process has used: user and system, in seconds.
+/// User and system CPU time of the process, in seconds.
 fn processor() -> [f64; 2] {
     let used = clock::cpu_seconds();
     [used.user, used.system]

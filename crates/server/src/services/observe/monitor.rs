@@ -1,6 +1,6 @@
-//! `MONITOR`: connections that are shown every command.
+//! `MONITOR`: streams every command to monitoring connections.
 //!
-//! A line is rendered once and posted to the workers of those who watch, like a message.
+//! Each line is rendered once and queued to the monitors' workers, like a pub/sub message.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 use crate::services::pubsub::{Parcel, PubSub};
 
-/// Who watches: connections and their workers.
+/// The monitoring clients: their IDs and workers.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors(RwLock<Vec<(u64, u16)>>);
 
 impl Monitors {
-    /// A connection begins to watch. False if it does already.
+    /// Adds a monitor. Returns false if the client already is one.
     pub(super) fn enter(&self, client: &Client) -> bool {
         let mut watching = self.0.write();
         if watching.iter().any(|(id, _)| *id == client.id) {
@@ -26,7 +26,7 @@ impl Monitors {
         true
     }
 
-    /// A connection watches no longer. False if it did not.
+    /// Removes a monitor. Returns false if the client was not one.
     pub(super) fn leave(&self, client: &Client) -> bool {
         let mut watching = self.0.write();
         let before = watching.len();
@@ -35,7 +35,7 @@ impl Monitors {
         watching.len() < before
     }
 
-    /// Shows a command to all who watch. Whether somebody does.
+    /// Sends a command to all monitors. Returns whether there are any.
     pub(super) fn show<'a>(
         &self,
         pubsub: &PubSub,
@@ -55,7 +55,7 @@ impl Monitors {
     }
 }
 
-/// What is shown of a command, without the first byte of the reply that it is.
+/// Renders a command's line, without the leading RESP type byte.
 fn line<'a>(micros: i64, from: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = format!("{}.{:06} [{from}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
     for arg in args {

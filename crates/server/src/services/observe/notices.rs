@@ -1,6 +1,7 @@
-//! Lines of the log that say what is wrong for clients and what to do about it.
+//! Log warnings about problems that affect clients, with advice on fixing them.
 //!
-//! Made from counters that are there anyway, so a command costs nothing more. Programs rely on the names of the events.
+//! They are derived from existing counters, so they add no per-command cost. Tools depend on the
+//! event names.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +10,14 @@ use parking_lot::Mutex;
 use super::Observe;
 use super::logs::Cost;
 
-/// The same is said again only after so long.
+/// Minimum interval between repeats of a notice.
 const AGAIN_S: i64 = 60;
-/// A replica that lacks more than this is not promoted.
+/// A replica that lags by more than this is not promoted.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 
-/// Commands that are refused for a reason that an operator can mend.
+/// A cause of rejected commands that an operator can fix.
 struct Refusal {
-    /// The first word of the error.
+    /// The error code.
     kind: &'static str,
     why: &'static str,
     advice: &'static str,
@@ -31,38 +32,38 @@ const REFUSALS: [Refusal; 4] = [
     Refusal {
         kind: "MISCONF",
         why: "writes are refused: they could not be saved to disk",
-        advice: "make room in the folder of the setting dir; INFO persistence names what failed",
+        advice: "free disk space in the data directory (dir); INFO persistence shows what failed",
     },
     Refusal {
         kind: "NOREPLICAS",
-        why: "writes are refused: too few replicas follow",
+        why: "writes are refused: too few replicas are available",
         advice: "start the replicas, or lower min-replicas-to-write",
     },
     Refusal {
         kind: "CLUSTERDOWN",
-        why: "commands are refused: nobody may serve their slots at the moment",
+        why: "commands are refused: no node currently serves their slots",
         advice: "slotward cluster status shows what is missing, slotward cluster history what happened",
     },
 ];
 
-/// What was said last.
+/// Rate-limiting state of the notices.
 #[derive(Debug, Default)]
 pub(crate) struct Notices(Mutex<Said>);
 
 #[derive(Debug, Default)]
 struct Said {
-    /// How many commands had been refused then, by kind.
+    /// Error counts at the last notice, by error code.
     refused: BTreeMap<&'static str, u64>,
-    /// The next entry of the slow log.
+    /// The ID of the first unreported slow log entry.
     slow_id: u64,
-    /// When each event was said, in seconds since 1970.
+    /// When each event was last logged, in Unix seconds.
     at_s: BTreeMap<String, i64>,
 }
 
 impl Said {
-    /// Whether it is time to say this again.
+    /// Whether this event may be logged again.
     fn is_due(&mut self, event: &str, now_s: i64) -> bool {
-        // A clock that was set back ends no silence early, and does not prolong it for ever.
+        // A clock that was set back must not suppress notices indefinitely.
         let is_fresh = |at: &i64| (0..AGAIN_S).contains(&(now_s - at));
         if self.at_s.get(event).is_some_and(is_fresh) {
             return false;
@@ -73,8 +74,8 @@ impl Said {
 }
 
 impl Observe {
-    /// Looks at what has happened since it was last called. `errors` counts error replies by their first word,
-    /// `lagging` has the addresses of replicas and how many bytes each lacks.
+    /// Logs notices for changes since the last call. `errors` counts error replies by code;
+    /// `lagging` yields replica addresses and their lag in bytes.
     pub(crate) fn notice(
         &self,
         now_s: i64,
@@ -100,8 +101,7 @@ impl Observe {
         {
             let count = id + 1 - said.slow_id;
             said.slow_id = id + 1;
-            let advice =
-                "SLOWLOG GET shows the last ones; scan large keys in pieces: SCAN, HSCAN, LRANGE";
+            let advice = "SLOWLOG GET shows the most recent ones; read large keys incrementally: SCAN, HSCAN, LRANGE";
             tracing::warn!(
                 event = "slow-command",
                 command,
@@ -114,7 +114,7 @@ impl Observe {
         for (replica, behind_bytes) in lagging.filter(|(_, bytes)| *bytes > LAG_BYTES_MAX) {
             if said.is_due(&format!("replica-lags {replica}"), now_s) {
                 let advice =
-                    "it is not promoted meanwhile: look at its disk, its processor and the network";
+                    "it cannot be promoted until it catches up: check its disk, CPU and network";
                 let event = "replica-lags";
                 tracing::warn!(event, replica, behind_bytes, advice, "a replica lags behind");
             }

@@ -1,4 +1,4 @@
-//! What the commands of each slot have cost, for `CLUSTER SLOT-STATS`.
+//! Per-slot command costs, for `CLUSTER SLOT-STATS`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,12 +8,12 @@ use slotward_types::Slot;
 /// Ticks, bytes of commands, bytes of replies.
 pub(crate) type Costs = [u64; 3];
 
-/// Sums by slot; there are none before the first command that is counted.
+/// Totals by slot, allocated on first use.
 #[derive(Debug, Default)]
 pub(crate) struct SlotCosts(OnceLock<Box<[[AtomicU64; 3]]>>);
 
 impl SlotCosts {
-    /// A command of the slot has cost so much.
+    /// Adds a command's costs to a slot.
     pub(super) fn add(&self, slot: Slot, costs: Costs) {
         let sums = self.0.get_or_init(|| Slot::all().map(|_| Default::default()).collect());
         for (sum, cost) in sums[slot.index()].iter().zip(costs) {
@@ -21,13 +21,13 @@ impl SlotCosts {
         }
     }
 
-    /// What the slot's commands have cost together.
+    /// A slot's total costs.
     pub(crate) fn of(&self, slot: Slot) -> Costs {
         let read = |sums: &[AtomicU64; 3]| sums.each_ref().map(|sum| sum.load(Ordering::Relaxed));
         self.0.get().map_or([0; 3], |sums| read(&sums[slot.index()]))
     }
 
-    /// Starts these slots anew.
+    /// Resets the matching slots.
     pub(crate) fn reset(&self, is_reset: impl Fn(Slot) -> bool) {
         let Some(sums) = self.0.get() else { return };
         for slot in Slot::all().filter(|slot| is_reset(*slot)) {

@@ -1,11 +1,11 @@
-//! Messages to the subscribers of the cluster's other nodes.
+//! Forwards published messages to the cluster's other nodes.
 //!
-//! Each node keeps one connection of its own to every node that it has messages for: plain RESP, as
-//! a client that says what was published and wants no replies. It is made with the first message and
-//! made again after a failure. Never used for control, and no control connection for this.
+//! Each node keeps a dedicated connection to every node it has messages for, as a plain RESP client
+//! with replies turned off. It is opened on the first message and reopened after a failure. Pub/sub
+//! and control traffic never share a connection.
 //!
-//! **Invariant:** what waits for a node is bounded: what does not fit, or waits for a node that
-//! cannot be reached, is dropped. Publish and subscribe promise at most one delivery.
+//! **Invariant:** each send buffer is bounded. Messages that do not fit, or whose node is
+//! unreachable, are dropped: pub/sub delivery is at most once.
 
 use std::io;
 use std::rc::Rc;
@@ -24,16 +24,15 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::Stream;
 
-/// Bytes that may wait for a node when `cluster-link-sendbuf-limit` sets no limit.
+/// Send buffer limit per node when `cluster-link-sendbuf-limit` is 0.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
-/// How long a node may take to answer or to take more.
+/// Timeout for connecting and writing.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two attempts to reach a node.
+/// Delay between connection attempts.
 const RETRY: Duration = Duration::from_millis(500);
 
 impl Links {
-    /// Sends a message to all nodes that may have subscribers of the channel: all of the cluster, or
-    /// all of the shard.
+    /// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
     pub(super) fn send(&self, node: &Arc<Node>, scope: Scope, channel: &[u8], text: &[u8]) {
         let map = node.slot_map.load();
         let Some(me) = map.me() else { return };
@@ -82,7 +81,7 @@ impl Links {
     }
 }
 
-/// Sends what waits for a node, as long as the node exists.
+/// Drains a node's send buffer for as long as the node exists.
 async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
     let node = worker.node.clone();
     loop {
@@ -90,15 +89,15 @@ async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
             peer.arrived.notified().await;
         }
         let Some((host, port)) = address(&node, id) else {
-            // Whoever sends to a node of this name once more makes a new link.
+            // A later message to this node creates a new link.
             node.pubsub.links.peers.lock().remove(&id);
             return;
         };
         let ended = converse(&node, &host, port, &peer).await;
         peer.since_ms.store(0, Ordering::Relaxed);
         if let Err(error) = ended {
-            tracing::debug!(%error, node = %id, "the link for messages broke");
-            // What is old news when the node is back is not sent.
+            tracing::debug!(%error, node = %id, "pub/sub link failed");
+            // Drop the backlog, which would be stale when the node returns.
             let lost = std::mem::take(&mut *peer.waiting.lock());
             if !lost.is_empty() {
                 node.pubsub.links.drop_some(1);
@@ -136,7 +135,7 @@ async fn converse(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result
     }
 }
 
-/// Returns when the other side ends the conversation; it has nothing to say.
+/// Returns when the peer closes the connection. No data is expected from it.
 async fn ended(stream: &Stream) -> io::Result<()> {
     loop {
         stream.readable().await?;

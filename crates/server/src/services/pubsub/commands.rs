@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and its relatives, `PUBLISH`, `PUBSUB`.
+//! The subscription commands, `PUBLISH` and `PUBSUB`.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ const fn of(
     Command { args, complexity, ..row(name, arity, flags, Group::PubSub, since, summary) }
 }
 
-/// Rows of the family.
+/// The command table rows.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 -2,
                 SUBSCRIBES,
                 "2.0.0",
-                "Listens to messages on channels.",
+                "Subscribes to channels.",
                 "O(N) in the number of channels",
                 CHANNELS,
             )
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -1,
             SUBSCRIBES,
             "2.0.0",
-            "Stops listening to channels, or to all of them.",
+            "Unsubscribes from the given channels, or from all.",
             "O(N) in the number of channels",
             CHANNELS_OR_NONE,
         ),
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 -2,
                 SUBSCRIBES,
                 "2.0.0",
-                "Listens to messages on all channels whose names match patterns.",
+                "Subscribes to channels that match glob patterns.",
                 "O(N) in the number of patterns",
                 &[Arg::pattern("pattern").multiple()],
             )
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             -1,
             SUBSCRIBES,
             "2.0.0",
-            "Stops listening to patterns, or to all of them.",
+            "Unsubscribes from the given patterns, or from all.",
             "O(N) in the number of patterns",
             &[Arg::pattern("pattern").optional().multiple()],
         ),
@@ -109,7 +109,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 -2,
                 SUBSCRIBES,
                 "7.0.0",
-                "Listens to messages on shard channels.",
+                "Subscribes to shard channels.",
                 "O(N) in the number of shard channels",
                 SHARD_CHANNELS,
             )
@@ -124,7 +124,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 -1,
                 SUBSCRIBES,
                 "7.0.0",
-                "Stops listening to shard channels, or to all of them.",
+                "Unsubscribes from the given shard channels, or from all.",
                 "O(N) in the number of shard channels",
                 SHARD_CHANNELS_OR_NONE,
             )
@@ -139,8 +139,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 3,
                 PUBLISHES,
                 "2.0.0",
-                "Sends a message to those who listen to a channel.",
-                "O(N+M) in the number of listeners and of patterns that anybody listens to",
+                "Sends a message to a channel's subscribers.",
+                "O(N+M) in the number of subscribers and of subscribed patterns",
                 &[Arg::string("channel"), Arg::string("message")],
             )
         },
@@ -155,15 +155,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 3,
                 PUBLISHES,
                 "7.0.0",
-                "Sends a message to those who listen to a shard channel.",
-                "O(N) in the number of listeners",
+                "Sends a message to a shard channel's subscribers.",
+                "O(N) in the number of subscribers",
                 &[Arg::string("shardchannel"), Arg::string("message")],
             )
         },
         Handler::Immediate(spublish),
     ),
     NodeCommand::container(
-        container("pubsub", Group::PubSub, "2.8.0", "Commands about channels and subscriptions."),
+        container("pubsub", Group::PubSub, "2.8.0", "Inspects channels and subscriptions."),
         &[
             NodeCommand::new(
                 of(
@@ -171,7 +171,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     ASKS,
                     "2.8.0",
-                    "Lists the channels that somebody listens to.",
+                    "Lists the channels that have subscribers.",
                     "O(N) in the number of channels",
                     PATTERN,
                 ),
@@ -183,7 +183,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     2,
                     ASKS,
                     "2.8.0",
-                    "Counts the patterns that somebody listens to.",
+                    "Counts the patterns that have subscribers.",
                     "O(1)",
                     &[],
                 ),
@@ -195,7 +195,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     ASKS,
                     "2.8.0",
-                    "Counts those who listen to channels.",
+                    "Counts the subscribers of each given channel.",
                     "O(N) in the number of channels",
                     CHANNELS_OR_NONE,
                 ),
@@ -207,7 +207,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     ASKS,
                     "7.0.0",
-                    "Lists the shard channels that somebody listens to.",
+                    "Lists the shard channels that have subscribers.",
                     "O(N) in the number of shard channels",
                     PATTERN,
                 ),
@@ -219,7 +219,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     -2,
                     ASKS,
                     "7.0.0",
-                    "Counts those who listen to shard channels.",
+                    "Counts the subscribers of each given shard channel.",
                     "O(N) in the number of shard channels",
                     SHARD_CHANNELS_OR_NONE,
                 ),
@@ -236,14 +236,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
 ];
 
-/// Tells how many subscriptions the connection has, with those of which this is one.
+/// Writes a confirmation with the connection's subscription count. Shard channels are counted
+/// separately.
 fn confirm(call: &mut NodeCall<'_>, word: &[u8], scope: Scope, name: Option<&[u8]>) {
     let mailbox = &call.conn.mailbox;
     let count = match scope {
         Scope::Shard => mailbox.subscribed(scope),
         _ => mailbox.subscribed(Scope::Channel) + mailbox.subscribed(Scope::Pattern),
     };
-    // Also to a client that wants no replies: it is none.
+    // A push is not a reply, so it is sent even with `CLIENT REPLY OFF`.
     call.conn.pushed = true;
     call.reply.push(3);
     call.reply.bulk(word);
@@ -306,8 +307,9 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let is_cluster = call.live.settings.cluster_enabled;
     let conn = &mut *call.conn;
     conn.published = true;
-    // Where the message stands among those of the channel, it stands in the log too: replicas
-    // publish it to their own subscribers. In a cluster they get it from here, like all other nodes.
+    // Append under the channel's lock, so that log order matches channel order: replicas publish
+    // the message to their own subscribers. In a cluster they get it over the links, like all other
+    // nodes.
     let receivers = node.pubsub.publish(scope, channel, text, || {
         if is_cluster {
             node.pubsub.links.send(node, scope, channel, text);
@@ -343,7 +345,7 @@ fn spublish(call: &mut NodeCall<'_>) -> CommandResult {
     send(call, Scope::Shard)
 }
 
-/// What another node of the cluster has published: for the subscribers here only.
+/// Delivers a message forwarded by another node to local subscribers only.
 pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let (channel, text) = (&call.argv[2], &call.argv[3]);
     call.node.pubsub.links.on_received(encoded_len(call.argv));

@@ -1,4 +1,4 @@
-//! Keyspace events: what happened to keys, published on channels named after keys and events.
+//! Keyspace notifications.
 
 use slotward_commands::{EventClass, Removal};
 use slotward_config::Settings;
@@ -6,12 +6,12 @@ use slotward_keyspace::{DbIndex, Noted, Notes};
 
 use super::{PubSub, Scope};
 
-/// The classes that are published under these settings; none if there is no channel to publish on.
+/// The enabled event classes; none unless keyspace or keyevent channels are enabled.
 pub(crate) fn classes(settings: &Settings) -> EventClass {
     let wanted = settings.notify_keyspace_events;
     let letters: String =
         EventClass::letters().filter(|letter| wanted.has(*letter as u8)).collect();
-    let classes = EventClass::from_letters(&letters).expect("they are the classes' own letters");
+    let classes = EventClass::from_letters(&letters).expect("the letters come from EventClass");
     if classes.intersects(EventClass::KEYSPACE.and(EventClass::KEYEVENT)) {
         classes
     } else {
@@ -20,8 +20,8 @@ pub(crate) fn classes(settings: &Settings) -> EventClass {
 }
 
 impl PubSub {
-    /// Publishes an event of a key, if its class is among those wanted. To be called while the key's slot
-    /// is held, so that events come in the order of effects.
+    /// Publishes a key's event if its class is enabled. Call with the key's slot locked, so that
+    /// events are ordered like the writes.
     pub(crate) fn notify(
         &self,
         wanted: EventClass,
@@ -46,14 +46,15 @@ impl PubSub {
         }
     }
 
-    /// Publishes the events of what time has removed.
+    /// Publishes the events for an expired key or expired fields.
     pub(crate) fn notify_removal(&self, wanted: EventClass, removal: &Removal) {
         for event in removal.events() {
             self.notify(wanted, *event, removal.db, removal.key());
         }
     }
 
-    /// Publishes the events of what a view has noted. `reads`: misses count.
+    /// Publishes the events recorded by a database view. Misses are included only if `reads` is
+    /// set.
     pub(crate) fn notify_notes(&self, wanted: EventClass, notes: Notes, reads: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
         for (noted, db, key) in notes {
@@ -65,7 +66,7 @@ impl PubSub {
                 Noted::Retyped => (EventClass::TYPE_CHANGED, "type_changed"),
             };
             self.notify(wanted, event, db, &key);
-            // A command that looks twice has missed the key once.
+            // Repeated lookups by one command count as one miss.
             last_missed = (noted == Noted::Missed).then_some(key);
         }
     }

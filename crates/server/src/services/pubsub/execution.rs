@@ -1,4 +1,4 @@
-//! What a worker does for the subscribers among its connections.
+//! A worker's delivery of messages to its subscribers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::execution::worker::Worker;
 use crate::services::client_eviction;
 use crate::services::clients::mark;
 
-/// Mailboxes filled at a stretch, before the connections get a chance to write.
+/// Deliveries per time slice, before yielding so that connections can write.
 const PUTS_PER_TURN: usize = 1024;
 
 impl Worker {
@@ -24,7 +24,7 @@ impl Worker {
     }
 }
 
-/// Hands on so much of what was posted. Whether that was all.
+/// Makes about `puts_max` deliveries. Returns whether the queue is drained.
 fn hand_on_some(worker: &Worker, puts_max: usize) -> bool {
     if !worker.post.has_some(&worker.local) {
         return true;
@@ -39,13 +39,13 @@ fn hand_on_some(worker: &Worker, puts_max: usize) -> bool {
     handed_on.is_all
 }
 
-/// Hands on what was posted to the worker up to now: a connection that looks for messages finds all that were
-/// published before.
+/// Delivers everything queued so far, so that a connection sees all messages published before this
+/// call.
 pub(crate) fn hand_on(worker: &Worker) {
     hand_on_some(worker, usize::MAX);
 }
 
-/// Hands on what is posted to a worker, for as long as it lives.
+/// The worker's delivery loop.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         worker.post.arrived().await;
@@ -55,7 +55,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     }
 }
 
-/// Shard channels of slots that are other nodes' now are left, and their subscribers told.
+/// Unsubscribes clients from shard channels whose slots have moved away, and notifies them.
 fn leave_lost_slots(worker: &Worker) {
     let node = &worker.node;
     let lost: Vec<Arc<[u8]>> = {
@@ -67,7 +67,7 @@ fn leave_lost_slots(worker: &Worker) {
     for name in lost {
         node.pubsub.change(&receiver, Scope::Shard, &name, |names, local| {
             let left = local.take(Scope::Shard, &name);
-            let by_worker = names.get_mut(&*name).expect("somebody here has subscribed");
+            let by_worker = names.get_mut(&*name).expect("the channel has a local subscriber");
             let mut none_left = false;
             for mailbox in left.values() {
                 none_left = by_worker.remove(worker.index);
@@ -84,7 +84,7 @@ fn leave_lost_slots(worker: &Worker) {
 }
 
 impl Conn {
-    /// Subscribes to a name, if it has not.
+    /// Subscribes to a channel or pattern, unless already subscribed.
     pub(super) fn subscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
         if self.mailbox.has_subscribed(scope, name) {
             return;
@@ -112,8 +112,8 @@ impl Conn {
         }
     }
 
-    /// Whether only commands about subscriptions may be executed: without RESP3 a client could not
-    /// tell their replies from messages.
+    /// Whether only subscription commands are allowed: a RESP2 client cannot distinguish other
+    /// replies from messages.
     #[cold]
     pub(crate) fn is_confined(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.client.is(mark::SUBSCRIBED)

@@ -1,4 +1,4 @@
-//! What waits for the subscribers of the cluster's other nodes, and how much was sent. `cluster` sends it.
+//! Send buffers and statistics of the pub/sub links to other nodes. `cluster` does the sending.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use slotward_topology::{BusLink, BusTraffic};
 use slotward_types::{NodeId, UnixMillis};
 use tokio::sync::Notify;
 
-/// What waits for one node.
+/// The link to one node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) waiting: Mutex<Vec<u8>>,
     pub(super) arrived: Notify,
-    /// Since when there is a connection, in milliseconds since 1970; 0 if there is none.
+    /// Connection time in Unix milliseconds; 0 if disconnected.
     pub(super) since_ms: AtomicI64,
 }
 
@@ -23,21 +23,21 @@ pub(super) struct Peer {
 pub(crate) struct Links {
     pub(super) peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     dropped: AtomicU64,
-    /// Messages that did not fit.
+    /// Messages rejected by the send buffer limit.
     pub(super) refused: AtomicU64,
-    /// Messages for other nodes, and their bytes.
+    /// Messages and bytes sent.
     pub(super) sent: [AtomicU64; 2],
-    /// The same from other nodes.
+    /// Messages and bytes received.
     received: [AtomicU64; 2],
 }
 
 impl Links {
-    /// How many messages were dropped.
+    /// The number of dropped messages.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// What was sent and received, for `CLUSTER INFO`.
+    /// Traffic counters for `CLUSTER INFO`.
     pub(crate) fn traffic(&self) -> BusTraffic {
         let load = |numbers: &[AtomicU64; 2]| {
             let [messages, bytes] = std::array::from_fn(|at| numbers[at].load(Ordering::Relaxed));
@@ -47,7 +47,7 @@ impl Links {
         BusTraffic { sent: load(&self.sent), received: load(&self.received), limit_exceeded }
     }
 
-    /// The connections that there are.
+    /// The connected links.
     pub(crate) fn shown(&self) -> Vec<BusLink> {
         let peers = self.peers.lock();
         let link = |(node, peer): (&NodeId, &Arc<Peer>)| {
@@ -63,17 +63,17 @@ impl Links {
         peers.iter().filter_map(link).collect()
     }
 
-    /// Another node has sent a message of so many bytes.
+    /// Counts a message received from another node.
     pub(crate) fn on_received(&self, bytes: usize) {
         count(&self.received, bytes);
     }
 
-    /// Bytes that wait for other nodes.
+    /// Total capacity of the send buffers.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.peers.lock().values().map(|peer| peer.waiting.lock().capacity()).sum()
     }
 
-    /// So many messages do not arrive.
+    /// Counts dropped messages, and warns the first time.
     pub(super) fn drop_some(&self, count: u64) {
         let before = self.dropped.fetch_add(count, Ordering::Relaxed);
         if before == 0 {

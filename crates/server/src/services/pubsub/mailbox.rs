@@ -1,10 +1,10 @@
-//! What waits to be pushed to one connection.
+//! A connection's queue of push messages.
 //!
-//! Belongs to the connection's worker; nobody else touches it. The connection writes what is here
-//! between its replies, or when it has nothing else to do.
+//! Accessed only by the connection's worker. The connection writes queued messages between replies,
+//! or when idle.
 //!
-//! **Invariant:** what waits stays below the hard limit of the class `pubsub` in
-//! `client-output-buffer-limit`: a client that exceeds it is ended, and nothing more is kept for it.
+//! **Invariant:** the queue stays within the `pubsub` hard limit of `client-output-buffer-limit`. A
+//! client that exceeds it is disconnected, and nothing more is queued for it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -20,7 +20,7 @@ use super::message::{Body, Scope, head};
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 
-/// What a waiting message takes beside its shared bytes.
+/// Memory overhead of a queued message, excluding its shared body.
 const OVERHEAD: usize = size_of::<Piece>();
 
 struct Piece {
@@ -37,7 +37,7 @@ impl Piece {
 #[derive(Default)]
 struct Queue {
     pieces: VecDeque<Piece>,
-    /// How much of the first has been written.
+    /// Bytes of the first message already written.
     written: usize,
     bytes: usize,
 }
@@ -45,21 +45,21 @@ struct Queue {
 /// The names of one connection's subscriptions, by [`Scope::index`].
 type Subscriptions = [BTreeSet<Arc<[u8]>>; 3];
 
-/// The messages that wait for one connection.
+/// The messages queued for one connection.
 pub(crate) struct Mailbox {
     client: Arc<Client>,
     waker: Waker,
     queue: RefCell<Queue>,
     has_mail: Cell<bool>,
     closed: Cell<bool>,
-    /// Since when more than the soft limit has been waiting.
+    /// When the queue first exceeded the soft limit.
     over_since: Cell<Option<Millis>>,
-    /// What the connection has subscribed to; most have to nothing.
+    /// The connection's subscriptions. Boxed, since most connections have none.
     subscriptions: RefCell<Option<Box<Subscriptions>>>,
 }
 
 impl Mailbox {
-    /// The mailbox of a connection whose task this wakes.
+    /// Creates a mailbox. `waker` wakes the connection's task.
     pub(crate) fn new(client: Arc<Client>, waker: Waker) -> Mailbox {
         Mailbox {
             client,
@@ -72,12 +72,12 @@ impl Mailbox {
         }
     }
 
-    /// Whose it is.
+    /// The owning client.
     pub(crate) fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
-    /// The version of the protocol that it is written to in.
+    /// The client's protocol version.
     pub(crate) fn protocol(&self) -> Protocol {
         match self.client.protocol.load(Ordering::Relaxed) {
             3 => Protocol::Resp3,
@@ -90,24 +90,24 @@ impl Mailbox {
         self.subscriptions.borrow().as_ref().is_some_and(|all| all[scope.index()].contains(name))
     }
 
-    /// To how many names of this scope it has subscribed.
+    /// The number of subscriptions in this scope.
     pub(super) fn subscribed(&self, scope: Scope) -> usize {
         self.subscriptions.borrow().as_ref().map_or(0, |all| all[scope.index()].len())
     }
 
-    /// What it has subscribed to.
+    /// The subscribed names in this scope.
     pub(super) fn names(&self, scope: Scope) -> Vec<Arc<[u8]>> {
         let subscriptions = self.subscriptions.borrow();
         subscriptions.iter().flat_map(|all| all[scope.index()].iter().cloned()).collect()
     }
 
-    /// Notes a subscription.
+    /// Records a subscription.
     pub(super) fn remember(&self, scope: Scope, name: Arc<[u8]>) {
         self.subscriptions.borrow_mut().get_or_insert_default()[scope.index()].insert(name);
         self.show(scope);
     }
 
-    /// Notes the end of a subscription.
+    /// Removes a subscription.
     pub(super) fn forget(&self, scope: Scope, name: &[u8]) {
         if let Some(all) = self.subscriptions.borrow_mut().as_deref_mut() {
             all[scope.index()].remove(name);
@@ -118,7 +118,7 @@ impl Mailbox {
         }
     }
 
-    /// Lets others see the number of subscriptions.
+    /// Publishes the subscription count to other threads.
     fn show(&self, scope: Scope) {
         let count = u32::try_from(self.subscribed(scope)).unwrap_or(u32::MAX);
         self.client.subscriptions[scope.index()].store(count, Ordering::Relaxed);
@@ -126,25 +126,25 @@ impl Mailbox {
         self.client.mark(mark::SUBSCRIBED, any);
     }
 
-    /// Whether something waits.
+    /// Whether any message is queued.
     #[inline]
     pub(crate) fn has_mail(&self) -> bool {
         self.has_mail.get()
     }
 
-    /// Returns when something waits, to the task of the connection.
+    /// Waits for a message. Await only from the connection's task.
     pub(crate) async fn arrived(&self) {
-        // Its waker is known already.
+        // The task's waker is already stored.
         std::future::poll_fn(|_| if self.has_mail() { Poll::Ready(()) } else { Poll::Pending })
             .await;
     }
 
-    /// Puts a message behind all that wait, or ends the client if that is too much.
+    /// Queues a message, or disconnects the client if that exceeds its limit.
     pub(crate) fn put(&self, body: &Body, limit: &BufferLimit) {
         self.put_piece(head(self.protocol()), body, limit);
     }
 
-    /// The same for a line of text, which looks alike in all versions of the protocol.
+    /// Like [`Mailbox::put`] for a simple string, which is the same in RESP2 and RESP3.
     pub(super) fn put_line(&self, body: &Body, limit: &BufferLimit) {
         self.put_piece(b'+', body, limit);
     }
@@ -183,7 +183,7 @@ impl Mailbox {
         now.since(since).0 > limit.soft_seconds.saturating_mul(1000)
     }
 
-    /// Looks whether the soft limit has been exceeded for too long, though nothing came.
+    /// Enforces the soft limit even if no new message arrives.
     pub(crate) fn check(&self, limit: &BufferLimit) {
         let bytes = self.queue.borrow().bytes as u64;
         if !self.closed.get() && self.exceeds(bytes, limit) {
@@ -196,14 +196,14 @@ impl Mailbox {
         tracing::warn!(client = self.client.id, "closing a subscriber: output limit");
         self.closed.set(true);
         self.client.mail_bytes.store(0, Ordering::Relaxed);
-        // The task has to see its end, not the mail.
+        // The task must see the disconnect, not pending messages.
         self.has_mail.set(false);
         self.client.kill();
         self.waker.wake_by_ref();
     }
 
-    /// Copies what waits, from the first on, until there are `bytes_max` or more; it stays here until
-    /// [`Mailbox::advance`] says that it is written.
+    /// Copies queued messages in order until `out` has at least `bytes_max`. They stay queued until
+    /// [`Mailbox::advance`].
     pub(crate) fn copy_to(&self, out: &mut Vec<u8>, bytes_max: usize) {
         let queue = self.queue.borrow();
         let mut skip = queue.written;
@@ -219,7 +219,7 @@ impl Mailbox {
         }
     }
 
-    /// So many bytes have been written.
+    /// Consumes `bytes` that have been written.
     pub(crate) fn advance(&self, bytes: usize) {
         let mut queue = self.queue.borrow_mut();
         queue.written += bytes;
@@ -242,12 +242,12 @@ impl Mailbox {
         self.client.mail_bytes.store(queue.bytes as u64, Ordering::Relaxed);
     }
 
-    /// Moves all that waits behind the replies.
+    /// Drains the queue into `out`, after any replies.
     pub(crate) fn move_to(&self, out: &mut Vec<u8>) {
         let before = out.len();
         self.copy_to(out, usize::MAX);
         self.advance(out.len() - before);
-        debug_assert!(!self.has_mail(), "all of it was moved");
+        debug_assert!(!self.has_mail(), "the mailbox is drained");
     }
 }
 

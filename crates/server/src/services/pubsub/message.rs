@@ -1,7 +1,7 @@
-//! What subscribers are sent, as bytes that all of them share.
+//! Encoded push messages, shared by all their recipients.
 //!
-//! The two versions of the protocol write a message alike but for its first byte, so a message is
-//! rendered once, without that byte.
+//! RESP2 and RESP3 messages differ only in the first byte, so a message is rendered once, without
+//! that byte.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) const fn head(protocol: Protocol) -> u8 {
     }
 }
 
-/// What a subscription is to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// A channel.
@@ -30,15 +30,15 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// All of them; a scope is an index into what is kept for each.
+    /// All variants, in the order of the per-scope arrays.
     pub(crate) const ALL: [Scope; 3] = [Scope::Channel, Scope::Pattern, Scope::Shard];
 
-    /// To index with.
+    /// The index into per-scope arrays.
     pub(crate) const fn index(self) -> usize {
         self as usize
     }
 
-    /// How a subscription is confirmed.
+    /// The message type that confirms a subscribe.
     pub(crate) const fn subscribed(self) -> &'static [u8] {
         match self {
             Scope::Channel => b"subscribe",
@@ -47,7 +47,7 @@ impl Scope {
         }
     }
 
-    /// How the end of a subscription is confirmed.
+    /// The message type that confirms an unsubscribe.
     pub(crate) const fn unsubscribed(self) -> &'static [u8] {
         match self {
             Scope::Channel => b"unsubscribe",
@@ -57,7 +57,7 @@ impl Scope {
     }
 }
 
-/// A message on a channel of this scope; of a pattern's subscribers, with the pattern.
+/// Renders a published message. Pattern subscribers also get the pattern.
 pub(crate) fn message(pattern: Option<&[u8]>, scope: Scope, channel: &[u8], text: &[u8]) -> Body {
     let kind: &[u8] = match scope {
         Scope::Channel => b"message",
@@ -74,7 +74,7 @@ pub(crate) fn message(pattern: Option<&[u8]>, scope: Scope, channel: &[u8], text
     })
 }
 
-/// A shard channel has gone to another node.
+/// Renders the `sunsubscribe` for a shard channel that moved to another node.
 pub(crate) fn shard_channel_gone(channel: &[u8], left: usize) -> Body {
     render(channel.len(), |reply| {
         reply.push(3);
@@ -84,10 +84,10 @@ pub(crate) fn shard_channel_gone(channel: &[u8], left: usize) -> Body {
     })
 }
 
-/// The channel on which clients without RESP3 hear of changed keys.
+/// The channel on which RESP2 clients receive invalidations.
 pub(crate) const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// Keys that a client may keep have changed; `None`: all of them.
+/// Renders an invalidation message; `None` invalidates all keys.
 pub(crate) fn invalidated(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Body {
     let len = keys.map_or(0, |keys| keys.iter().map(|key| key.len() + 16).sum());
     let mut reply = Reply::new(Vec::with_capacity(len + 64), protocol);
@@ -112,7 +112,7 @@ pub(crate) fn invalidated(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Bod
     reply.as_bytes()[1..].into()
 }
 
-/// The client to which invalidations were redirected is gone.
+/// Renders the notice that the tracking redirect target has disconnected.
 pub(crate) fn redirect_broken(client: u64) -> Body {
     render(0, |reply| {
         reply.push(2);

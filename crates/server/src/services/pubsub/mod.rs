@@ -1,15 +1,15 @@
-//! Publish and subscribe: who has subscribed to what, and how messages get to them.
+//! Pub/sub: subscriptions and message delivery.
 //!
-//! Everybody can see how many connections of each worker have subscribed to a name; which ones, only
-//! their worker knows. Who publishes renders the message once and posts it to those workers, under
-//! the lock of the channel, and the workers hand it on to their connections' mailboxes.
+//! The shared tables hold only subscriber counts per worker; each worker tracks its own
+//! subscribers. A publisher renders the message once and, under the channel's lock, queues it to
+//! those workers, which fan it out to their connections' mailboxes.
 //!
 //! **Invariants:** all subscribers of a channel get its messages in the order in which they were
 //! published, which is also their order in the replication log; a subscriber gets what was published
 //! after its subscription was confirmed and nothing from before.
 //!
-//! **Locks** are taken in this order: slots, the channel's shard, patterns, posts. Whoever holds one
-//! waits for nothing else.
+//! **Lock order:** slots, the channel's shard, patterns, push queues. A lock holder waits for
+//! nothing else.
 
 mod cluster;
 mod commands;
@@ -38,14 +38,14 @@ pub(crate) use mailbox::Mailbox;
 pub(crate) use message::Scope;
 pub(crate) use post::{Keys, Local, Parcel, Post, Receiver};
 
-/// Who listens here hears of every change of the topology: its version and its highest epoch. The
-/// topology itself is for `CLUSTER SLOTS` and `CLUSTER SHARDS` to tell.
+/// Announces every topology change with its version and highest epoch. Clients fetch the topology
+/// itself with `CLUSTER SLOTS` or `CLUSTER SHARDS`.
 const TOPOLOGY_CHANNEL: &[u8] = b"__slotward__:topology";
 
-/// Names are spread over this many locks, by slot.
+/// Number of lock shards. Channels are assigned by slot.
 const SHARDS: usize = 64;
 
-/// How many connections of each worker have subscribed to a name.
+/// Subscriber counts per worker for one channel or pattern.
 #[derive(Debug, Default)]
 struct ByWorker(SmallVec<[(u16, u32); 2]>);
 
@@ -57,10 +57,10 @@ impl ByWorker {
         }
     }
 
-    /// One fewer. Whether nobody is left.
+    /// Decrements a worker's count. Returns whether no subscribers remain.
     fn remove(&mut self, worker: u16) -> bool {
         let at = self.0.iter().position(|(known, _)| *known == worker);
-        let at = at.expect("who leaves has subscribed");
+        let at = at.expect("the subscription exists");
         self.0[at].1 -= 1;
         if self.0[at].1 == 0 {
             self.0.swap_remove(at);
@@ -73,7 +73,7 @@ impl ByWorker {
     }
 }
 
-/// Who has subscribed to which names.
+/// Subscriber counts by channel or pattern.
 type Names = HashMap<Arc<[u8]>, ByWorker>;
 
 /// Channels and shard channels of some slots.
@@ -88,7 +88,7 @@ impl Shard {
         match scope {
             Scope::Channel => &mut self.channels,
             Scope::Shard => &mut self.shard_channels,
-            Scope::Pattern => unreachable!("patterns are kept by themselves"),
+            Scope::Pattern => unreachable!("patterns are stored separately"),
         }
     }
 }
@@ -99,11 +99,11 @@ pub(crate) struct PubSub {
     posts: Box<[Arc<Post>]>,
     shards: Box<[Mutex<Shard>]>,
     patterns: RwLock<Names>,
-    /// How many subscriptions there are: usually none, and then publishers look no further.
+    /// Total number of subscriptions. Usually 0, which lets publishers skip the lookup.
     subscriptions: AtomicUsize,
-    /// The version of the topology that those who ask were told of last.
+    /// The last topology version announced on [`TOPOLOGY_CHANNEL`].
     topology_told: AtomicU64,
-    /// To the other nodes of the cluster.
+    /// Links to the cluster's other nodes.
     pub(crate) links: Links,
 }
 
@@ -120,7 +120,7 @@ impl PubSub {
         }
     }
 
-    /// The post of a worker.
+    /// A worker's push queue.
     pub(crate) fn post(&self, worker: usize) -> &Arc<Post> {
         &self.posts[worker]
     }
@@ -129,8 +129,8 @@ impl PubSub {
         &self.shards[slot_of(name).index() % SHARDS]
     }
 
-    /// Publishes a message to the subscribers of this node; how many there are. `log` is called
-    /// where the message stands in the order of the channel.
+    /// Publishes a message to local subscribers and returns their number. `log` runs under the
+    /// channel's lock, so it is called in channel order.
     pub(crate) fn publish(
         &self,
         scope: Scope,
@@ -177,22 +177,22 @@ impl PubSub {
         by_worker.total()
     }
 
-    /// Whether somebody may hear what is published.
+    /// Whether there are any subscriptions.
     #[inline]
     pub(crate) fn has_subscribers(&self) -> bool {
         self.subscriptions.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns when the workers have handed on most of what was published: whoever publishes faster
-    /// than that is held up.
+    /// Waits until the workers' queues are no longer congested. This applies backpressure to fast
+    /// publishers.
     pub(crate) async fn relief(&self) {
         for post in self.posts.iter().filter(|post| post.is_congested()) {
             post.relief().await;
         }
     }
 
-    /// Changes the subscriptions to a name, after all messages that were published before have been
-    /// handed on to the worker's connections.
+    /// Changes the subscriptions to a name, after delivering all earlier messages to the worker's
+    /// connections.
     fn change(
         &self,
         worker: &Receiver<'_>,
@@ -222,7 +222,7 @@ impl PubSub {
     ) {
         self.subscriptions.fetch_add(1, Ordering::SeqCst);
         self.change(worker, scope, name, |names, local| {
-            // One copy of the name serves all.
+            // Share one allocation of the name.
             let known = names.get_key_value(&**name).map(|(known, _)| Arc::clone(known));
             let name = known.unwrap_or_else(|| Arc::clone(name));
             names.entry(Arc::clone(&name)).or_default().add(worker.index);
@@ -232,7 +232,7 @@ impl PubSub {
 
     fn unsubscribe(&self, worker: &Receiver<'_>, scope: Scope, name: &[u8], client: u64) {
         self.change(worker, scope, name, |names, local| {
-            let by_worker = names.get_mut(name).expect("who leaves has subscribed");
+            let by_worker = names.get_mut(name).expect("the subscription exists");
             if by_worker.remove(worker.index) {
                 names.remove(name);
             }
@@ -241,7 +241,7 @@ impl PubSub {
         self.subscriptions.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// The names of this scope that somebody has subscribed to, and how many have.
+    /// Visits each subscribed name in this scope, with its subscriber count.
     fn each(&self, scope: Scope, mut see: impl FnMut(&Arc<[u8]>, usize)) {
         if scope == Scope::Pattern {
             let patterns = self.patterns.read();
@@ -253,13 +253,13 @@ impl PubSub {
         }
     }
 
-    /// How many connections have subscribed to this name.
+    /// The number of subscribers of a channel.
     fn subscribers(&self, scope: Scope, name: &[u8]) -> usize {
         let mut shard = self.shard(name).lock();
         shard.names(scope).get(name).map_or(0, ByWorker::total)
     }
 
-    /// How many names of this scope somebody has subscribed to.
+    /// The number of names in this scope that have subscribers.
     pub(crate) fn count(&self, scope: Scope) -> usize {
         match scope {
             Scope::Pattern => self.patterns.read().len(),
@@ -295,7 +295,7 @@ mod tests {
         assert!(by_worker.remove(1));
     }
 
-    /// What a worker without a node is for its subscribers.
+    /// A minimal worker for tests without a node.
     struct Alone {
         post: Arc<Post>,
         local: std::cell::RefCell<Local>,

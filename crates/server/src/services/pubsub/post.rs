@@ -1,7 +1,7 @@
-//! What is on its way to the subscribers of one worker.
+//! A worker's queue of messages for its subscribers.
 //!
-//! Anybody posts; the worker hands on to its connections' mailboxes. Parcels stay in order, so all
-//! subscribers of a channel see its messages in the order in which they were published.
+//! Any thread may enqueue; the worker delivers to its connections' mailboxes. The queue is FIFO, so
+//! all subscribers of a channel see its messages in publication order.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -18,48 +18,48 @@ use super::mailbox::Mailbox;
 use super::message::{Body, Scope, invalidated, redirect_broken};
 use crate::services::clients::{Client, mark};
 
-/// Bytes on their way to one worker beyond which publishers wait.
+/// Queued bytes per worker above which publishers get backpressure.
 const CONGESTED_BYTES: u64 = 32 << 20;
 
-/// Keys that changed, shared by all who are told; `None` stands for all keys.
+/// Invalidated keys, shared by all recipients; `None` means all keys.
 pub(crate) type Keys = Option<Arc<[Box<[u8]>]>>;
 
-/// Something for connections of one worker.
+/// An item for the connections of one worker.
 #[derive(Debug, Clone)]
 pub(crate) enum Parcel {
-    /// For all that have subscribed to this name.
+    /// A message for all subscribers of a channel or pattern.
     Message {
-        /// To what they have subscribed…
+        /// The kind of subscription.
         scope: Scope,
-        /// …under this name.
+        /// The channel or pattern.
         name: Arc<[u8]>,
-        /// What they get.
+        /// The encoded message.
         body: Body,
     },
-    /// For a client that keeps copies of keys, or that hears of it for another.
+    /// An invalidation for a tracking client or its redirect target.
     Invalidated {
         /// The client.
         client: u64,
-        /// It hears for another.
+        /// Whether the client is a redirect target.
         redirected: bool,
-        /// What has changed.
+        /// The invalidated keys.
         keys: Keys,
     },
-    /// For a client whose stand-in is gone.
+    /// Notifies a client that its redirect target has disconnected.
     RedirectBroken {
         /// The client.
         client: u64,
-        /// Who is gone.
+        /// The ID of the redirect target.
         redirect: u64,
     },
-    /// A command, for a client that is shown all of them.
+    /// A line for a `MONITOR` client.
     Line {
         /// The client.
         client: u64,
-        /// What it gets.
+        /// The encoded line.
         body: Body,
     },
-    /// Slots were given to other nodes, or taken from them.
+    /// Slot ownership has changed.
     SlotsChanged,
 }
 
@@ -76,7 +76,7 @@ impl Parcel {
     }
 }
 
-/// Where parcels for one worker are put.
+/// The queue of deliveries for one worker.
 #[derive(Debug, Default)]
 pub(crate) struct Post {
     parcels: Mutex<Vec<Parcel>>,
@@ -87,7 +87,7 @@ pub(crate) struct Post {
 }
 
 impl Post {
-    /// Puts a parcel behind all others.
+    /// Enqueues a delivery.
     pub(crate) fn put(&self, parcel: Parcel) {
         self.bytes.fetch_add(parcel.bytes(), Ordering::Relaxed);
         let mut parcels = self.parcels.lock();
@@ -99,12 +99,12 @@ impl Post {
         }
     }
 
-    /// Whether so much is on its way that publishers had better wait.
+    /// Whether the backlog is large enough that publishers should wait.
     pub(super) fn is_congested(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > CONGESTED_BYTES
     }
 
-    /// Returns when less is on its way.
+    /// Waits until the queue is no longer congested.
     pub(super) async fn relief(&self) {
         loop {
             let relieved = self.relieved.notified();
@@ -142,17 +142,17 @@ pub(crate) struct Local {
     mailboxes: HashMap<u64, Rc<Mailbox>>,
     /// By [`Scope::index`].
     subscribers: [HashMap<Arc<[u8]>, Subscribers>; 3],
-    /// Removed from the post, not yet handed on.
+    /// Dequeued but not yet delivered.
     pending: VecDeque<Parcel>,
 }
 
 impl Local {
-    /// A connection begins.
+    /// Registers a connection.
     pub(crate) fn open(&mut self, mailbox: &Rc<Mailbox>) {
         self.mailboxes.insert(mailbox.client().id, Rc::clone(mailbox));
     }
 
-    /// A connection ends. It has left all its channels.
+    /// Unregisters a connection, which must have no subscriptions left.
     pub(crate) fn close(&mut self, client: u64) {
         self.mailboxes.remove(&client);
     }
@@ -172,17 +172,17 @@ impl Local {
         }
     }
 
-    /// The names to which somebody has subscribed.
+    /// The names that have subscribers.
     pub(super) fn names(&self, scope: Scope) -> impl Iterator<Item = &Arc<[u8]>> {
         self.subscribers[scope.index()].keys()
     }
 
-    /// Ends all subscriptions to a name; those who had them.
+    /// Removes and returns all subscribers of a name.
     pub(super) fn take(&mut self, scope: Scope, name: &[u8]) -> Subscribers {
         self.subscribers[scope.index()].remove(name).unwrap_or_default()
     }
 
-    /// Puts a parcel into the mailboxes that it is for; how many these are.
+    /// Delivers an item to its recipients' mailboxes and returns their number.
     fn hand_on(&self, parcel: &Parcel, limit: &BufferLimit) -> usize {
         match parcel {
             Parcel::Message { scope, name, body } => {
@@ -193,7 +193,7 @@ impl Local {
             Parcel::Invalidated { client, redirected, keys } => {
                 let Some(mailbox) = self.mailboxes.get(client) else { return 0 };
                 let protocol = mailbox.protocol();
-                // Without RESP3 a client hears of it only for others, and only when it subscribes.
+                // A RESP2 client receives invalidations only as a subscribed redirect target.
                 let hears = protocol == Protocol::Resp3
                     || (*redirected && mailbox.client().is(mark::SUBSCRIBED));
                 if hears {
@@ -219,8 +219,7 @@ impl Local {
         }
     }
 
-    /// The clients that have subscribed to something of which `is_it` is true: a name, and whether it is a
-    /// pattern.
+    /// Returns the clients with a subscription that matches `predicate(client, name, is_pattern)`.
     pub(crate) fn listening_to(
         &self,
         is_it: impl Fn(&Client, &[u8], bool) -> bool,
@@ -238,38 +237,39 @@ impl Local {
         found
     }
 
-    /// Ends clients that have had too much waiting for too long.
+    /// Disconnects clients that have exceeded the soft output limit for too long.
     pub(crate) fn check(&self, limit: &BufferLimit) {
         let with_mail = self.mailboxes.values().filter(|mailbox| mailbox.has_mail());
         with_mail.for_each(|mailbox| mailbox.check(limit));
     }
 }
 
-/// A worker, as its subscribers need it.
+/// The parts of a worker that delivery needs.
 pub(crate) struct Receiver<'w> {
-    /// Its number.
+    /// The worker's index.
     pub(crate) index: u16,
-    /// What was posted to it.
+    /// The worker's push queue.
     pub(crate) post: &'w Post,
-    /// Its subscribers.
+    /// The worker's subscribers.
     pub(crate) local: &'w RefCell<Local>,
-    /// How much may wait for one of them.
+    /// The output buffer limit per subscriber.
     pub(crate) limit: BufferLimit,
 }
 
-/// What came of handing on.
+/// The result of a delivery pass.
 #[derive(Debug)]
 pub(super) struct HandedOn {
-    /// Nothing is left.
+    /// The queue is empty.
     pub(super) is_all: bool,
-    /// So much was put into mailboxes.
+    /// Bytes added to mailboxes.
     pub(super) put_bytes: u64,
-    /// Shard channels may have to be left.
+    /// Shard channel subscriptions need rechecking.
     pub(super) slots_changed: bool,
 }
 
 impl Receiver<'_> {
-    /// Puts what was posted into the mailboxes of so many connections, or somewhat more.
+    /// Delivers queued items until at least `puts_max` mailbox deliveries are made or the queue is
+    /// empty.
     pub(super) fn hand_on_some(&self, puts_max: usize) -> HandedOn {
         let mut local = self.local.borrow_mut();
         let mut pending = std::mem::take(&mut local.pending);
@@ -291,8 +291,8 @@ impl Receiver<'_> {
         handed_on
     }
 
-    /// Hands on everything that was posted before the subscriptions change. Whether slots are still served is looked at
-    /// later, when they do not change.
+    /// Delivers all queued items before a subscription change. A slot change is requeued, to be
+    /// handled afterwards.
     pub(super) fn hand_on_before(&self, local: &mut Local) {
         let mut pending = std::mem::take(&mut local.pending);
         self.post.take(&mut pending);
@@ -312,19 +312,19 @@ impl Receiver<'_> {
 }
 
 impl Post {
-    /// Whether something waits to be handed on.
+    /// Whether any item awaits delivery.
     #[inline]
     pub(super) fn has_some(&self, local: &RefCell<Local>) -> bool {
         self.waiting.load(Ordering::Acquire) || !local.borrow().pending.is_empty()
     }
 
-    /// Whether something was posted and not fetched yet.
+    /// Whether any item has not been dequeued yet.
     #[cfg(test)]
     pub(crate) fn has_parcels(&self) -> bool {
         self.waiting.load(Ordering::Acquire)
     }
 
-    /// Something has been posted.
+    /// Waits until an item is enqueued.
     pub(super) async fn arrived(&self) {
         self.arrived.notified().await;
     }

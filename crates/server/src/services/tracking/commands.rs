@@ -11,7 +11,7 @@ use crate::execution::conn::Conn;
 use crate::node::Node;
 use crate::services::clients::mark;
 
-/// All that tracking marks a client with.
+/// All client flags related to tracking.
 const MARKS: u32 = mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
 const OTHER_MODE: CmdError = CmdError::text(
@@ -23,7 +23,7 @@ const OTHER_CHOICE: CmdError = CmdError::text(
      re-enabling it with a different mode.",
 );
 
-/// What `CLIENT TRACKING` was given.
+/// The options of `CLIENT TRACKING`.
 #[derive(Debug, Default)]
 struct Options {
     redirect: u64,
@@ -79,7 +79,8 @@ impl Options {
         }
     }
 
-    /// Whether these go together, and with what the connection does already.
+    /// Checks that the options are compatible with each other and with the connection's current
+    /// mode.
     fn check(&self, conn: &Conn) -> CommandResult {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(CmdError::text("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -167,7 +168,7 @@ impl Conn {
         self.listening = true;
     }
 
-    /// Keeps no copies any more.
+    /// Disables tracking.
     pub(crate) fn untrack(&mut self, node: &Node) {
         let Some(tracked) = self.tracked.take() else { return };
         for prefix in &tracked.prefixes {
@@ -176,7 +177,7 @@ impl Conn {
         self.client.mark(MARKS, false);
         self.client.redirect.store(0, Ordering::Relaxed);
         if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
-            // Nobody wants to hear of anything.
+            // No tracking clients remain.
             let slots = node.tracking.table.slots();
             slots.into_iter().for_each(|slot| node.tracking.forget_slot(slot));
         }

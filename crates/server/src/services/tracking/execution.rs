@@ -1,4 +1,4 @@
-//! Remembering what a connection's commands have read.
+//! Tracks the keys that a connection reads.
 
 use std::sync::atomic::{Ordering, fence};
 
@@ -9,7 +9,7 @@ use crate::execution::execute::ExecutionContext;
 use crate::services::clients::mark;
 
 impl ExecutionContext<'_> {
-    /// Remembers the connection with the keys that its command has read. Their slots are held.
+    /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
     pub(crate) fn remember_read(&mut self, data: &DataCall<'_>) {
         let Some(tracked) = &self.conn.tracked else { return };

@@ -1,15 +1,15 @@
-//! Client-side caching: which clients keep copies of which keys, and telling them of changes.
+//! Client-side caching: key tracking and invalidation messages.
 //!
-//! A client in the default mode is remembered with every key that a reading command of it names, and
-//! told once when the key changes. In the mode `BCAST` nothing is remembered: it hears of every
-//! change of a key that begins with one of its prefixes.
+//! In the default mode, every key of a client's read commands is tracked, and the client gets one
+//! invalidation when the key changes. In `BCAST` mode no keys are tracked: the client gets an
+//! invalidation for every change under its prefixes.
 //!
-//! Changes are collected on the thread that makes them and told of when the operation (or the
-//! transaction) is over, while its slots are still held: [`Tracking::flush`].
+//! Changes are collected on the writing thread and sent when the operation (or transaction) ends,
+//! while its slots are still locked: [`Tracking::flush`].
 //!
-//! **Invariants:** who read a value is remembered under the same lock of the slot, so no change after
-//! the read is missed; a client's own replies and what it is told keep their order, since both go
-//! through its connection; a key is in the table with its readers or not at all.
+//! **Invariants:** a read is tracked under the same slot lock, so no later change is missed; a
+//! client's replies and invalidations stay in order, since both use its connection; a key is in the
+//! table with its readers or not at all.
 
 mod commands;
 mod execution;
@@ -29,14 +29,14 @@ use crate::services::pubsub::{Keys, Parcel, PubSub};
 pub(crate) use commands::{caching, getredir, tracking, trackinginfo};
 use table::{Readers, Table};
 
-/// How a connection keeps copies.
+/// A connection's tracking state.
 #[derive(Debug, Default)]
 pub(crate) struct Tracked {
-    /// It asks key by key (`OPTIN`), or is spared key by key (`OPTOUT`).
+    /// `OPTIN` or `OPTOUT`, if set.
     choice: Option<Choice>,
-    /// `CLIENT CACHING` was said, and for which command it holds.
+    /// The state of the `CLIENT CACHING` override.
     caching: Caching,
-    /// In the mode `BCAST`: of which keys it hears.
+    /// The `BCAST` prefixes.
     prefixes: BTreeSet<Box<[u8]>>,
 }
 
@@ -50,14 +50,15 @@ enum Choice {
 enum Caching {
     #[default]
     Unsaid,
-    /// In the command that is being executed.
+    /// Set by the current command.
     Said,
-    /// It holds for the command being executed.
+    /// Applies to the current command.
     Holds,
 }
 
 impl Tracked {
-    /// A command is over; `in_transaction`: it was queued, or began a transaction.
+    /// Advances the override after a command. `in_transaction` means that the command was queued or
+    /// began a transaction.
     pub(crate) fn after_command(&mut self, in_transaction: bool) {
         self.caching = match self.caching {
             Caching::Said => Caching::Holds,
@@ -66,7 +67,7 @@ impl Tracked {
         };
     }
 
-    /// What it takes to remember its prefixes, here and where changes are looked up.
+    /// Memory used by the prefixes, here and in the prefix table.
     pub(crate) fn bytes(&self) -> u64 {
         self.prefixes.iter().map(|prefix| 2 * (prefix.len() as u64 + 64)).sum()
     }
@@ -80,17 +81,17 @@ impl Tracked {
     }
 }
 
-/// Keys that were changed, and who changed each (0: nobody, or several).
+/// Changed keys, each with the ID of the client that changed it (0 for none or several).
 type ChangedKeys = BTreeMap<Box<[u8]>, u64>;
 
-/// What has changed in the operation that this thread is in, and has not been told yet.
+/// Unsent invalidations of this thread's current operation.
 #[derive(Default)]
 pub(crate) struct Pending {
     /// Keys that were in the table.
     keys: Vec<(Box<[u8]>, Readers, u64)>,
     /// By prefix.
     broadcast: BTreeMap<Box<[u8]>, ChangedKeys>,
-    /// Slots of which keys were looked for.
+    /// Slots in which keys were looked up.
     slots: BTreeSet<Slot>,
     everything: bool,
 }
@@ -99,22 +100,22 @@ thread_local! {
     static PENDING: RefCell<Pending> = RefCell::default();
 }
 
-/// All that is remembered of a node's clients.
+/// A node's tracking state.
 pub(crate) struct Tracking {
     keyspace: &'static Keyspace,
-    /// All connections: those that keep copies are among them.
+    /// All connections, including the tracking ones.
     connections: Arc<Clients>,
     pubsub: Arc<PubSub>,
-    /// How many keep copies.
+    /// The number of tracking clients.
     clients: AtomicUsize,
     table: Table,
-    /// Who hears of all keys that begin with this.
+    /// `BCAST` clients by prefix.
     prefixes: RwLock<BTreeMap<Box<[u8]>, BTreeSet<u64>>>,
 }
 
 impl Listener for Tracking {
     fn changed(&self, slot: Slot, key: &[u8], actor: u64) {
-        // What nobody would be told must not wait for somebody who is, later.
+        // Without tracking clients, queue nothing: it would later reach a new client.
         if !self.is_used() {
             return;
         }
@@ -144,7 +145,7 @@ impl Listener for Tracking {
 }
 
 impl Tracking {
-    /// Nobody is tracked. The keyspace is to tell it of changes: see [`Keyspace::set_listener`].
+    /// Creates an empty instance. Register it for key changes with [`Keyspace::set_listener`].
     pub(crate) fn new(
         keyspace: &'static Keyspace,
         connections: Arc<Clients>,
@@ -160,28 +161,28 @@ impl Tracking {
         })
     }
 
-    /// Whether any client keeps copies.
+    /// Whether any client has tracking enabled.
     #[inline]
     pub(crate) fn is_used(&self) -> bool {
         self.clients.load(Ordering::Relaxed) > 0
     }
 
-    /// How many clients keep copies.
+    /// The number of tracking clients.
     pub(crate) fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
     }
 
-    /// How many keys are remembered.
+    /// The number of tracked keys.
     pub(crate) fn keys(&self) -> usize {
         self.table.keys()
     }
 
-    /// How many readers are remembered with all keys together.
+    /// The number of tracked (key, client) pairs.
     pub(crate) fn items(&self) -> usize {
         self.table.items()
     }
 
-    /// How many prefixes clients have asked for.
+    /// The number of `BCAST` prefixes.
     pub(crate) fn prefixes(&self) -> usize {
         self.prefixes.read().len()
     }
@@ -207,7 +208,7 @@ impl Tracking {
 }
 
 impl Tracking {
-    /// Remembers a client with a key that it has read. The key's slot is held.
+    /// Tracks a key that a client has read. The key's slot must be locked.
     fn remember(&self, slot: Slot, key: &[u8], client: &Client) {
         self.table.add(
             slot,
@@ -218,14 +219,14 @@ impl Tracking {
         );
     }
 
-    /// Keeps what has changed in the operation that this thread is in, for [`go_on`]: the operation stands
-    /// still, and others come in between.
+    /// Takes this thread's pending invalidations while its operation is suspended and others run.
+    /// See [`restore_pending`].
     pub(crate) fn stand_still(&self) -> Option<Box<Pending>> {
         self.is_used().then(|| Box::new(PENDING.take()))
     }
 
-    /// Tells of what has changed in the operation that this thread is in. To be called when it is over
-    /// and its slots are still held.
+    /// Sends this thread's pending invalidations. Call at the end of the operation, with its slots
+    /// still locked.
     #[inline]
     pub(crate) fn flush(&self) {
         if self.is_used() {
@@ -239,7 +240,7 @@ impl Tracking {
         for (key, readers, actor) in pending.keys {
             let keys: Keys = Some(Arc::new([key]));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
-                // One that has changed to hearing of all keys does not hear of this one twice.
+                // A client that switched to `BCAST` must not be notified twice.
                 let spared =
                     client.is(mark::BROADCAST) || (client.is(mark::NO_LOOP) && client.id == actor);
                 if !spared {
@@ -273,7 +274,7 @@ impl Tracking {
         }
     }
 
-    /// Tells a client, or who hears for it, that keys have changed.
+    /// Sends an invalidation to a client or its redirect target.
     fn tell(&self, client: &Arc<Client>, keys: Keys) {
         if !client.is(mark::TRACKING) {
             return;
@@ -294,8 +295,8 @@ impl Tracking {
         self.pubsub.post(usize::from(worker)).put(parcel);
     }
 
-    /// Forgets keys until there are no more than `most` (0: as many as come); their readers are told that they
-    /// have changed.
+    /// Evicts keys until at most `keys_max` remain (0 means unlimited), and sends invalidations to
+    /// their readers.
     pub(crate) fn limit(&self, most: u64) {
         if most == 0 {
             return;
@@ -311,10 +312,11 @@ impl Tracking {
         self.flush();
     }
 
-    /// To be called after a change of the slots served here: nobody will hear of changes that are made
-    /// elsewhere. `may_read`: keys of the slot are read here.
+    /// Invalidates the keys of slots that fail `may_read`, since changes on other nodes would go
+    /// unnoticed. Call after the served slots change.
     pub(crate) fn on_slots(&self, may_read: impl Fn(Slot) -> bool) {
-        // Against "remember, then look whether the slot is served": one of both sees the other.
+        // Pairs with the fence between tracking a key and checking its slot: at least one side sees
+        // the other.
         fence(Ordering::SeqCst);
         if !self.is_used() {
             return;
@@ -336,7 +338,7 @@ impl Tracking {
     }
 }
 
-/// The operation goes on.
+/// Restores pending invalidations when the operation resumes.
 pub(crate) fn go_on(pending: Option<Box<Pending>>) {
     if let Some(pending) = pending {
         PENDING.set(*pending);

@@ -1,4 +1,4 @@
-//! Which clients have read which keys, by slot.
+//! The tracking table: the readers of each key, by slot.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 use slotward_types::Slot;
 use smallvec::SmallVec;
 
-/// Slots are spread over this many locks.
+/// Number of lock shards.
 const SHARDS: usize = 64;
-/// From this many readers of a key on, those that are gone are looked for.
+/// Reader count per key at which disconnected clients are pruned.
 const READERS_MANY: usize = 32;
 
-/// Clients that have read a key, by number.
+/// IDs of the clients that have read a key.
 pub(super) type Readers = SmallVec<[u64; 2]>;
 
 type Keys = HashMap<Box<[u8]>, Readers>;
@@ -24,7 +24,7 @@ pub(super) struct Table {
     shards: Box<[Mutex<Shard>]>,
     keys: AtomicUsize,
     items: AtomicUsize,
-    /// Where keys are taken from next when there are too many.
+    /// The next shard to evict a key from.
     hand: AtomicUsize,
 }
 
@@ -57,8 +57,8 @@ impl Table {
         self.items.fetch_sub(items, Ordering::Relaxed);
     }
 
-    /// Adds a reader. `exists` tells whether another one is still there; `opened` is called if the
-    /// slot had no keys.
+    /// Adds a reader. `exists` reports whether another reader is still connected; `opened` is
+    /// called if the slot had no keys.
     pub(super) fn add(
         &self,
         slot: Slot,
@@ -76,7 +76,7 @@ impl Table {
             if readers.contains(&reader) {
                 return;
             }
-            // Doubling, so that looking costs nothing on the whole.
+            // Prune only at powers of two, to amortize the cost.
             if readers.len() >= READERS_MANY && readers.len().is_power_of_two() {
                 let before = readers.len();
                 readers.retain(|reader| exists(*reader));
@@ -90,7 +90,7 @@ impl Table {
         self.items.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes a key out.
+    /// Removes a key and returns its readers.
     pub(super) fn take(&self, slot: Slot, key: &[u8]) -> Option<Readers> {
         let mut shard = self.shard(slot).lock();
         let keys = shard.get_mut(&slot)?;
@@ -102,7 +102,7 @@ impl Table {
         Some(readers)
     }
 
-    /// Takes some key out.
+    /// Removes an arbitrary key.
     pub(super) fn take_any(&self) -> Option<(Slot, Box<[u8]>, Readers)> {
         for _ in 0..SHARDS {
             let at = self.hand.fetch_add(1, Ordering::Relaxed) % SHARDS;
@@ -120,7 +120,7 @@ impl Table {
         None
     }
 
-    /// Takes all keys of a slot out.
+    /// Removes all keys of a slot.
     pub(super) fn take_slot(&self, slot: Slot) -> Vec<(Box<[u8]>, Readers)> {
         let keys = self.shard(slot).lock().remove(&slot).unwrap_or_default();
         self.fewer(keys.len(), keys.values().map(SmallVec::len).sum());
@@ -135,7 +135,7 @@ impl Table {
             .collect()
     }
 
-    /// Calls `close` if the slot has no keys, with nobody adding any meanwhile.
+    /// Calls `close` under the shard lock if the slot has no keys.
     pub(super) fn close_if_empty(&self, slot: Slot, close: impl FnOnce()) {
         let shard = self.shard(slot).lock();
         if !shard.contains_key(&slot) {
@@ -143,7 +143,7 @@ impl Table {
         }
     }
 
-    /// Forgets everything.
+    /// Removes all keys.
     pub(super) fn clear(&self) {
         for shard in &self.shards {
             let shard = std::mem::take(&mut *shard.lock());

@@ -1,4 +1,5 @@
-//! How an S3 store is reached: options, then the variables and files that other tools of S3 read.
+//! Resolves the S3 configuration: options first, then the standard AWS environment variables and
+//! files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,10 +10,10 @@ use rusty_s3::{Credentials, UrlStyle};
 
 use crate::backup::store::StoreOptions;
 
-/// The region of Amazon's first buckets. Most other stores pass over what region is named.
+/// The AWS default region. Most other stores ignore the region.
 const REGION: &str = "us-east-1";
 pub(super) const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
-/// What a profile says that has no keys of its own.
+/// Profile settings that point to another credential source.
 const KEYS_ELSEWHERE: [&str; 8] = [
     "role_arn",
     "source_profile",
@@ -24,34 +25,34 @@ const KEYS_ELSEWHERE: [&str; 8] = [
     "login_session",
 ];
 
-/// How a store is reached.
+/// The resolved configuration of a store.
 #[derive(Debug, Default)]
 pub(super) struct S3Access {
-    /// Where it is, if it is not Amazon's.
+    /// The endpoint, unless it is AWS.
     pub(super) endpoint: Option<String>,
     /// The region that requests are signed for.
     pub(super) region: String,
-    /// Keys that stand in the environment or the profile.
+    /// Static credentials from the environment or the profile.
     pub(super) keys: Option<Credentials>,
-    /// The variable or setting that names another source of keys.
+    /// The variable or setting that selects another credential source.
     pub(super) key_source: Option<&'static str>,
     pub(super) profile: Profile,
-    /// Whether the bucket's name stands in the path or in the host, if that was told.
+    /// Path-style or virtual-hosted addressing, if configured.
     pub(super) style: Option<UrlStyle>,
-    /// A file with the certificates that are trusted, instead of the public authorities.
+    /// A CA bundle to trust instead of the public roots.
     pub(super) authorities: Option<PathBuf>,
 }
 
-/// What surrounds the process: passed in, so that tests have their own.
+/// The process environment, injected so that tests can supply their own.
 pub(super) struct Surroundings<'s> {
-    /// A variable of the environment.
+    /// Reads an environment variable.
     pub(super) variable: &'s dyn Fn(&str) -> Option<String>,
-    /// The content of a file.
+    /// Reads a file.
     pub(super) file: &'s dyn Fn(&Path) -> io::Result<Vec<u8>>,
 }
 
 impl S3Access {
-    /// As the options, the environment and the user's files say.
+    /// Resolves the configuration from the options, the environment and the user's files.
     pub(super) fn find(options: &StoreOptions) -> anyhow::Result<S3Access> {
         let variable = |name: &str| std::env::var(name).ok();
         let file = |path: &Path| std::fs::read(path);
@@ -102,13 +103,14 @@ impl S3Access {
 }
 
 impl Surroundings<'_> {
-    /// A variable that says something. Secrets that were read from a file often end with a line break.
+    /// Returns a non-empty variable, trimmed because secrets read from a file often end with a
+    /// newline.
     fn get(&self, name: &str) -> Option<String> {
         let value = (self.variable)(name)?.trim().to_owned();
         (!value.is_empty()).then_some(value)
     }
 
-    /// A file of settings; nothing if there is none.
+    /// Reads an INI file. A missing file counts as empty.
     fn sections(&self, path: &Path) -> anyhow::Result<Sections> {
         match (self.file)(path) {
             Ok(bytes) => Ok(sections(&String::from_utf8_lossy(&bytes))),
@@ -118,7 +120,7 @@ impl Surroundings<'_> {
     }
 }
 
-/// The keys of the environment, else those of the profile.
+/// Returns the credentials from the environment, or else from the profile.
 fn keys(surroundings: &Surroundings<'_>, profile: &Profile) -> anyhow::Result<Option<Credentials>> {
     let get = |name| surroundings.get(name);
     let token = get("AWS_SESSION_TOKEN").or_else(|| get("AWS_SECURITY_TOKEN"));
@@ -134,7 +136,9 @@ fn keys(surroundings: &Surroundings<'_>, profile: &Profile) -> anyhow::Result<Op
             Ok(Some(credentials(key, secret, profile.get("aws_session_token"))))
         }
         (None, None) => Ok(None),
-        _ => bail!("the profile '{name}' has one of two keys only"),
+        _ => bail!(
+            "the profile '{name}' has only one of aws_access_key_id and aws_secret_access_key"
+        ),
     }
 }
 
@@ -145,17 +149,17 @@ pub(super) fn credentials(key: String, secret: String, token: Option<String>) ->
     }
 }
 
-/// Sections of a file of settings, with what each of them sets.
+/// The sections of an INI file, with their settings.
 type Sections = BTreeMap<String, BTreeMap<String, String>>;
 
-/// The settings that go by one name.
+/// A named AWS profile.
 #[derive(Debug, Default)]
 pub(super) struct Profile {
     name: String,
     settings: BTreeMap<String, String>,
-    /// What the section of services says that the profile names.
+    /// The settings of the `services` section that the profile refers to.
     services: BTreeMap<String, String>,
-    /// The keys of its `source_profile`, if they stand in the files.
+    /// The static credentials of its `source_profile`, if any.
     pub(super) source_keys: Option<Credentials>,
 }
 
@@ -211,14 +215,15 @@ impl Profile {
         self.settings.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
-    /// What it says for S3 alone.
+    /// Returns an S3-specific setting.
     fn service(&self, name: &str) -> Option<String> {
         let name = format!("s3.{name}");
         self.services.get(&name).cloned().or_else(|| self.get(&name))
     }
 }
 
-/// Reads a file of settings. What is indented below a name without a value belongs to that name: `s3.region`.
+/// Parses an INI file. Lines indented below a name without a value are nested under it:
+/// `s3.region`.
 fn sections(text: &str) -> Sections {
     let mut found = Sections::new();
     let (mut section, mut above) = (String::new(), String::new());
@@ -260,7 +265,7 @@ mod tests {
     const KEYS: &str = "; kept by hand\n[default]\naws_access_key_id = da\naws_secret_access_key = ds\n\
         [r2]\naws_access_key_id = ra\naws_secret_access_key = rs=/+\naws_session_token = rt\n";
 
-    /// `endpoint region key secret token`, as these variables make them.
+    /// Returns the `endpoint region key secret token` resolved from these variables.
     fn found(options: &StoreOptions, variables: &[(&str, &str)]) -> Result<String, String> {
         let variable = |name: &str| {
             let mut all = variables.iter().chain(&[("HOME", "/home/u")]);
@@ -337,7 +342,7 @@ mod tests {
         assert_eq!(found(&options, &variables).unwrap(), "o p da ds -", "options come first");
         for (why, variables, want) in [
             ("half a pair", vec![keys[0]], "AWS_SECRET_ACCESS_KEY is not"),
-            ("half a pair in a file", vec![("AWS_PROFILE", "half")], "one of two keys"),
+            ("half a pair in a file", vec![("AWS_PROFILE", "half")], "has only one of"),
             ("a profile that is nowhere", vec![("AWS_PROFILE", "lost")], "no profile 'lost'"),
         ] {
             let error = found(&no_options(), &variables).unwrap_err();

@@ -1,7 +1,6 @@
-//! What stores answer: lists, and why they refuse.
+//! Parses S3 responses: listings and errors.
 //!
-//! Only the names of elements count. Namespaces differ from store to store, and so do the elements
-//! that nobody here needs.
+//! Only element names are matched. Namespaces and unused elements differ between stores.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use jiff::fmt::rfc2822;
 use serde::Deserialize;
 use ureq::http::HeaderMap;
 
-/// Refusals that may be another answer next time, whatever their status is.
+/// Error codes that are retryable regardless of the HTTP status.
 const PASSING: [&str; 8] = [
     "BadDigest",
     "IncompleteBody",
@@ -21,14 +20,14 @@ const PASSING: [&str; 8] = [
     "SlowDown",
     "TooManyRequests",
 ];
-/// Stores refuse signatures that are off by more than a quarter of an hour.
+/// Minimum clock skew to report. Stores reject signatures that are off by more than 15 minutes.
 const SKEW_S: i64 = 600;
-/// As much of an answer that is no XML is shown.
+/// Maximum number of characters shown from a non-XML response.
 const SHOWN_CHARS: usize = 200;
-/// A store may ask us to wait so long at most.
+/// Upper bound for `Retry-After`.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A list of objects, by the second version of the request or the first.
+/// A `ListObjectsV2` or `ListObjects` response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Listing {
@@ -44,27 +43,28 @@ pub(super) struct Listing {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Listed {
-    /// Its name.
+    /// The object key.
     pub(super) key: String,
-    /// How long it is.
+    /// Size in bytes.
     pub(super) size: u64,
-    /// When it was written.
+    /// Modification time.
     pub(super) last_modified: Option<String>,
 }
 
-/// How a list goes on.
+/// The cursor for a listing's next page.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// With this token.
+    /// A continuation token.
     Token(String),
-    /// Behind this name.
+    /// Continue after this key.
     Marker(String),
 }
 
 impl Listing {
-    /// Reads a list. What is none (a page of some proxy) is an error, not an empty list.
+    /// Parses a listing. Any other document, such as a proxy's page, is an error rather than an
+    /// empty list.
     pub(super) fn parse(text: &str) -> anyhow::Result<Listing> {
-        anyhow::ensure!(text.contains("ListBucketResult"), "what answers there is no store");
+        anyhow::ensure!(text.contains("ListBucketResult"), "the response is not an S3 listing");
         let mut list: Listing = quick_xml::de::from_str(text)?;
         if list.encoding_type.as_deref() == Some("url") {
             for object in &mut list.contents {
@@ -76,7 +76,7 @@ impl Listing {
         Ok(list)
     }
 
-    /// How to get the rest, if there is more.
+    /// Returns the cursor for the next page, if any.
     pub(super) fn next(&self) -> Option<Next> {
         let some = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         if self.is_truncated == Some(false) {
@@ -85,18 +85,18 @@ impl Listing {
         if let Some(token) = some(&self.next_continuation_token) {
             return Some(Next::Token(token));
         }
-        // The first version goes on behind the last name.
+        // Version 1 listings continue after the last key.
         let last = || self.contents.last().map(|object| object.key.clone());
         let marker = || some(&self.next_marker).or_else(last).map(Next::Marker);
         self.is_truncated.and_then(|_| marker())
     }
 }
 
-/// The upload that was begun.
+/// A `CreateMultipartUpload` response.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Begun {
-    /// Under which name its parts are sent.
+    /// The ID under which parts are uploaded.
     pub(super) upload_id: String,
 }
 
@@ -110,31 +110,31 @@ struct Problem {
     endpoint: Option<String>,
 }
 
-/// Why a request came to nothing.
+/// A failed request.
 #[derive(Debug, Default, thiserror::Error)]
 #[error("{text}")]
 pub(super) struct Refusal {
-    /// The status of the answer; 0 if there was none.
+    /// The HTTP status, or 0 if there was no response.
     pub(super) status: u16,
-    /// S3's word for it, if the store has one.
+    /// The S3 error code, if any.
     pub(super) code: String,
-    /// The region that the bucket is in, if the store names one.
+    /// The bucket's region, if reported.
     pub(super) region: Option<String>,
-    /// Where to send the request, if the store names another place.
+    /// The redirect target, if any.
     pub(super) place: Option<String>,
-    /// How long it asks us to wait.
+    /// The `Retry-After` delay.
     pub(super) wait: Option<Duration>,
-    /// For people.
+    /// The human-readable message.
     pub(super) text: String,
 }
 
 impl Refusal {
-    /// No answer came, or only a part of it.
+    /// Wraps a transport error: the response is missing or incomplete.
     pub(super) fn of_connection(error: &dyn std::error::Error) -> Refusal {
         Refusal { text: error.to_string(), ..Refusal::default() }
     }
 
-    /// The store says no.
+    /// Parses an error response.
     pub(super) fn read(status: u16, headers: &HeaderMap, body: &str) -> Refusal {
         let problem: Problem = quick_xml::de::from_str(body).unwrap_or_default();
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -144,13 +144,13 @@ impl Refusal {
             true => body.trim().chars().take(SHOWN_CHARS).collect(),
             false => message,
         };
-        let mut text = format!("the store answers {status}{about}: {message}");
+        let mut text = format!("the store returned {status}{about}: {message}");
         if let Some(skew) =
             (status == 403).then(|| skew(header("date")?, Timestamp::now())).flatten()
         {
             text.push_str(&format!("; {skew}"));
         }
-        // Some name the region in the message alone.
+        // Some stores report the region only in the message.
         let region = region.or_else(|| {
             let (_, rest) = text.split_once("region is wrong; expecting '")?;
             rest.split_once('\'').map(|(region, _)| region.to_owned())
@@ -166,36 +166,36 @@ impl Refusal {
         }
     }
 
-    /// An answer that begins as a success may end as an error.
+    /// Detects an error in the body of a 200 response.
     pub(super) fn in_success(headers: &HeaderMap, body: &str) -> Option<Refusal> {
         let refusal = Refusal::read(200, headers, body);
         (!refusal.code.is_empty()).then_some(refusal)
     }
 
-    /// Adds what the user can do about it.
+    /// Appends a hint for the user.
     pub(super) fn advise(&mut self, advice: &str) {
         self.text.push_str("; ");
         self.text.push_str(advice);
     }
 
-    /// Whether the answer may be another one next time.
+    /// Whether a retry may succeed.
     pub(super) fn is_passing(&self) -> bool {
         let is_known = PASSING.contains(&self.code.as_str());
         match self.status {
             0 | 408 | 429 => true,
-            // What a store cannot do it will not have learned a moment later.
+            // Retrying an unsupported operation is pointless.
             501 | 505 => false,
             status => status >= 500 || is_known,
         }
     }
 
-    /// Whether the object, or the upload, is not there.
+    /// Whether the object or upload does not exist.
     pub(super) fn is_absence(&self) -> bool {
         self.status == 404 && self.code != "NoSuchBucket"
     }
 }
 
-/// Says how far our clock is off, if that is why signatures are refused.
+/// Describes the local clock's skew, if it is large enough to explain a rejected signature.
 fn skew(date: &str, now: Timestamp) -> Option<String> {
     let theirs = rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
     let ahead = now.as_second() - theirs.as_second();
@@ -203,8 +203,8 @@ fn skew(date: &str, now: Timestamp) -> Option<String> {
     (ahead.abs() >= SKEW_S).then(|| {
         let minutes = ahead.abs() / 60;
         format!(
-            "this machine's clock is {minutes} minutes {way} the store's, which refuses signatures of \
-             another time: set the clock"
+            "this machine's clock is {minutes} minutes {way} the store's, which invalidates \
+             request signatures: set the clock"
         )
     })
 }
@@ -257,7 +257,7 @@ mod tests {
             assert_eq!(read(status, code).is_passing(), passes, "{status} {code}");
         }
         assert!(read(404, "NoSuchKey").is_absence() && !read(404, "NoSuchBucket").is_absence());
-        assert_eq!(read(403, "X").to_string(), "the store answers 403 (X): m");
+        assert_eq!(read(403, "X").to_string(), "the store returned 403 (X): m");
         let moved = headers(&[("x-amz-bucket-region", "eu-west-1"), ("retry-after", "9999")]);
         let moved = Refusal::read(301, &moved, "<html>\u{e4}</html>");
         assert_eq!((moved.region.as_deref(), moved.wait), (Some("eu-west-1"), Some(WAIT_MAX)));

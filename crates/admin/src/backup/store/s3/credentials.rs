@@ -1,6 +1,6 @@
-//! Credentials for a bucket, renewed before they expire. `reqsign` speaks to the services that issue them.
+//! Bucket credentials, renewed before they expire. `reqsign` talks to the issuing services.
 //!
-//! **Invariant:** a metadata service is asked only if `--s3-credentials` names it.
+//! **Invariant:** a metadata service is queried only if `--s3-credentials` selects it.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -28,7 +28,7 @@ use ureq::http::{Request, Response};
 use super::access::{S3Access, WEB_IDENTITY, credentials};
 use crate::backup::store::StoreOptions;
 
-/// Credentials without an expiry time are read again this often: an agent may renew the file.
+/// Reload interval for credentials without an expiry time: an agent may renew the file.
 const REREAD_S: i64 = 60;
 const RETRY_S: i64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,7 +81,8 @@ impl CredentialCache {
         Ok(cached.keys.clone())
     }
 
-    /// Reads them again. Returns whether they have changed lately, perhaps for another thread.
+    /// Reloads the credentials. Returns whether they changed recently, possibly through another
+    /// thread's reload.
     pub(super) fn renew(&self, agent: &Agent) -> bool {
         self.cached.lock().renew_at = 0;
         self.get(agent).is_ok()

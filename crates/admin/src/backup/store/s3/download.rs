@@ -1,5 +1,4 @@
-//! A file on its way out of a bucket. A connection that breaks is replaced by one that goes on at the same
-//! byte.
+//! Resumable object downloads: after a broken connection, a new one continues at the same offset.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -9,10 +8,10 @@ use rusty_s3::Method;
 
 use super::session::{Request, Session};
 
-/// How often one read begins a new connection.
+/// Maximum number of attempts per read.
 const TRIES: u32 = 5;
 
-/// The file.
+/// A download in progress.
 pub(super) struct Download {
     session: Arc<Session>,
     key: String,
@@ -21,7 +20,7 @@ pub(super) struct Download {
 }
 
 impl Download {
-    /// Reads from this byte on; `None` if there is no such file.
+    /// Opens an object at byte offset `at`. Returns `None` if it does not exist.
     pub(super) fn open(
         session: &Arc<Session>,
         key: String,
@@ -45,7 +44,7 @@ fn connect(
     };
     ensure!(
         from == 0 || response.status().as_u16() == 206,
-        "{what}: the store does not go on in the middle of a file"
+        "{what}: the store does not support range requests"
     );
     Ok(Some(response.into_body().into_with_config().limit(u64::MAX).reader()))
 }

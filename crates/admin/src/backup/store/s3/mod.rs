@@ -1,5 +1,5 @@
-//! A bucket as a store: Amazon S3, Cloudflare R2, Google Cloud Storage, MinIO and others that speak S3's
-//! protocol.
+//! A store backed by an S3-compatible bucket: Amazon S3, Cloudflare R2, Google Cloud Storage, MinIO
+//! and others.
 
 mod access;
 mod answer;
@@ -25,7 +25,7 @@ use download::Download;
 use session::{Request, Session};
 use upload::S3Upload;
 
-/// A bucket, and what the names of files in it begin with.
+/// A bucket and a key prefix.
 pub(super) struct S3Store {
     session: Arc<Session>,
     prefix: String,
@@ -56,9 +56,9 @@ impl S3Store {
     }
 }
 
-/// All objects whose names begin so.
+/// Lists all objects with this prefix.
 fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<Listed>> {
-    let what = "cannot list what is in the store";
+    let what = "cannot list the store";
     let mut found = Vec::new();
     let mut next = None;
     loop {
@@ -73,7 +73,7 @@ fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<Listed>> {
         let (_, text) = session.call(&request)?;
         let list = Listing::parse(&text).context(what)?;
         let after = list.next();
-        ensure!(after.is_none() || after != next, "{what}: the list does not go on");
+        ensure!(after.is_none() || after != next, "{what}: pagination does not advance");
         found.extend(list.contents);
         if after.is_none() {
             return Ok(found);

@@ -1,7 +1,7 @@
-//! Requests to a store, repeated until they are answered for good.
+//! S3 requests with retries and redirects.
 //!
-//! Addresses are signed by `rusty-s3`, requests sent by `ureq`; both know nothing of each other. A request
-//! that is repeated, or goes to another place, is signed anew.
+//! `rusty-s3` presigns URLs and `ureq` sends the requests, independently of each other. Every retry
+//! or redirect is signed again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,34 +25,34 @@ use super::answer::Refusal;
 use super::credentials::CredentialCache;
 use crate::stop;
 
-/// How long a signed address counts, in seconds.
+/// Validity of a presigned URL, in seconds.
 const SIGNED_FOR_S: u64 = 3600;
-/// How often a request is tried at a store that has never answered, or when we are to end…
+/// Maximum number of attempts if the store has never responded, or during shutdown.
 const TRIES_AT_FIRST: u32 = 5;
-/// …and at one that has: it may be busy for a minute.
+/// Maximum number of attempts once the store has responded: it may be busy for a minute.
 const TRIES: u32 = 10;
-/// How long is waited after the first time; then twice as long, up to the other.
+/// Initial retry delay. It doubles up to `BACKOFF_MAX`.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Nothing was sent or received for so long: the connection is broken.
+/// Read and write timeout, after which the connection counts as broken.
 const SILENCE: Duration = Duration::from_secs(60);
-/// How often a store may send us elsewhere.
+/// Maximum number of redirects and credential renewals per request.
 const MOVES: u32 = 3;
-/// An answer that is no object.
+/// Maximum size of a response that is not an object.
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
 /// A request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'r> {
-    /// What it is for, in an error.
+    /// Context for error messages.
     pub(super) what: &'r str,
     pub(super) method: Method,
-    /// The object; none for the bucket itself.
+    /// The object key, or `None` for the bucket itself.
     pub(super) key: Option<&'r str>,
-    /// Parameters, in the order of their names.
+    /// Query parameters, sorted by name.
     pub(super) query: &'r [(&'r str, &'r str)],
     pub(super) body: &'r [u8],
-    /// From which byte on an object is wanted.
+    /// Start offset of a range request.
     pub(super) from: u64,
 }
 
@@ -63,12 +63,12 @@ impl<'r> Request<'r> {
     }
 }
 
-/// A bucket that is spoken to.
+/// A client for one bucket.
 pub(super) struct Session {
     access: S3Access,
     credentials: CredentialCache,
     name: String,
-    /// Where it is, as far as is known: its store may know better.
+    /// The bucket's current location, updated by redirects.
     place: Mutex<Place>,
     agent: Agent,
     has_answered: AtomicBool,
@@ -81,7 +81,8 @@ struct Place {
     bucket: Bucket,
 }
 
-/// A name that may stand in the host: one label, which certificates of all buckets fit.
+/// Whether the name is a single DNS label, as virtual-hosted addressing needs to match the wildcard
+/// certificate.
 fn is_label(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     !name.is_empty() && name.len() <= 63 && name.chars().all(is_plain)
@@ -98,7 +99,7 @@ impl Place {
             let more = if region.starts_with("cn-") { ".cn" } else { "" };
             format!("https://s3.{region}.amazonaws.com{more}")
         });
-        // Others than Amazon seldom have a host name for each bucket.
+        // Stores other than AWS rarely have a host name per bucket.
         let style = match access.style {
             Some(style) => style,
             None if endpoint.is_none() && is_label(name) => UrlStyle::VirtualHost,
@@ -108,20 +109,21 @@ impl Place {
             url.starts_with("http://") || url.starts_with("https://"),
             "the address of the store, '{url}', does not begin with http:// or https://"
         );
-        let parsed = url.parse().with_context(|| format!("'{url}' is no address of a store"))?;
+        let parsed = url.parse().with_context(|| format!("'{url}' is not a valid endpoint URL"))?;
         let bucket = Bucket::new(parsed, style, name.to_owned(), region.clone())
-            .with_context(|| format!("there cannot be a bucket '{name}' at {url}"))?;
+            .with_context(|| format!("invalid bucket '{name}' at {url}"))?;
         Ok(Place { endpoint, region, bucket })
     }
 
-    /// Where a refusal sends us: to the region of the bucket, or to another port or scheme of the same host.
-    /// Nobody is sent from TLS to the clear, or to a stranger.
+    /// Returns the endpoint and region that an error redirects to: the bucket's region, or another
+    /// port or scheme on the same host. Never downgrades from TLS to plaintext or follows to
+    /// another host.
     fn after(&self, refusal: &Refusal) -> Option<(Option<String>, String)> {
         let region = refusal.region.clone().unwrap_or_else(|| self.region.clone());
         let url = self.bucket.base_url();
         let mut endpoint = self.endpoint.clone();
         if let Some(named) = endpoint.as_mut().filter(|url| url.contains(".amazonaws.com")) {
-            // One of Amazon's that was named serves a single region.
+            // An explicit AWS endpoint serves a single region.
             *named = named.replace(&self.region, &region);
         }
         if let Some(place) =
@@ -143,7 +145,7 @@ impl Place {
 }
 
 impl Session {
-    /// Speaks to nobody yet.
+    /// Loads the credentials, but does not contact the store yet.
     pub(super) fn new(
         access: S3Access,
         credentials: CredentialCache,
@@ -163,7 +165,7 @@ impl Session {
         })
     }
 
-    /// Sends a request whose answer is short; gives the answer and its text.
+    /// Sends a request with a short response. Returns the response head and body text.
     pub(super) fn call(&self, request: &Request<'_>) -> Result<(Response<()>, String), Refused> {
         self.persist(request, |response| {
             let (head, body) = response.into_parts();
@@ -176,12 +178,12 @@ impl Session {
         })
     }
 
-    /// Sends a request whose answer is an object.
+    /// Sends a request whose response body is an object.
     pub(super) fn open(&self, request: &Request<'_>) -> Result<Response<Body>, Refused> {
         self.persist(request, Ok)
     }
 
-    /// Sends a request once, whatever becomes of it.
+    /// Sends a request once and ignores the result.
     pub(super) fn mention(&self, request: &Request<'_>) {
         let _unheard = self.send(request, None);
     }
@@ -215,7 +217,7 @@ impl Session {
         }
     }
 
-    /// One answer; everything but a success is a refusal.
+    /// Makes one attempt. Any status other than 2xx is an error.
     fn send(
         &self,
         request: &Request<'_>,
@@ -229,7 +231,7 @@ impl Session {
         let sent = match request.method {
             Method::Put => {
                 let put = self.agent.put(&address);
-                // Buckets with locked objects take nothing without a checksum, and all stores know this one.
+                // Buckets with Object Lock require a checksum, and all stores support MD5.
                 let put = checksum.into_iter().fold(put, |put, sum| put.header("Content-MD5", sum));
                 put.send(request.body)
             }
@@ -251,13 +253,13 @@ impl Session {
         let text = body.into_with_config().limit(ANSWER_BYTES_MAX).read_to_string();
         let refusal = Refusal::read(status.as_u16(), &head.headers, &text.unwrap_or_default());
         if !refusal.code.is_empty() {
-            // It is a store, however busy.
+            // An S3 error code proves that the endpoint is a store, even if a busy one.
             self.has_answered.store(true, Ordering::Relaxed);
         }
         Err(refusal)
     }
 
-    /// Reads the credentials again if the store has refused them. Returns whether they have changed lately.
+    /// Reloads the credentials if the store rejected them. Returns whether they changed recently.
     fn has_new_keys(&self, refusal: &Refusal) -> bool {
         matches!(refusal.status, 400 | 401 | 403) && self.credentials.renew(&self.agent)
     }
@@ -282,7 +284,7 @@ impl Session {
             .into()
     }
 
-    /// Goes where the store sends us; false if that is nowhere new.
+    /// Follows a redirect. Returns `false` if the location is unchanged.
     fn follow(&self, refusal: &Refusal) -> bool {
         let mut place = self.place.lock();
         let Some((endpoint, region)) = place.after(refusal) else { return false };
@@ -298,27 +300,27 @@ impl Session {
             && matches!(self.credentials.get(&self.agent), Ok(None))
         {
             refusal.advise(
-                "no keys were given: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or a profile, name them, and \
-                 --s3-credentials gets those of a container or an instance",
+                "no keys were given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, use a \
+                 profile, or pass --s3-credentials for a container or instance role",
             );
         } else if let (300..400, Some(place)) = (refusal.status, refusal.place.clone()) {
-            refusal.advise(&format!("it sends us to {place}: name that by --s3-endpoint"));
+            refusal.advise(&format!("redirected to {place}: pass it as --s3-endpoint"));
         }
     }
 }
 
-/// A request that came to nothing.
+/// A request that failed permanently.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {refusal}")]
 pub(super) struct Refused {
     what: String,
-    /// Why.
+    /// The cause.
     pub(super) refusal: Box<Refusal>,
 }
 
-/// Waits, but not after we were asked to end.
+/// Sleeps with jitter, returning early if shutdown is requested meanwhile.
 pub(super) fn wait(pause: Duration) {
-    // Those who were refused together do not come back together.
+    // Jitter keeps clients that failed together from retrying together.
     let spread = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
     let (end, was_asked) = (Instant::now() + pause + spread, stop::is_asked());
     while Instant::now() < end && stop::is_asked() == was_asked {
@@ -326,7 +328,7 @@ pub(super) fn wait(pause: Duration) {
     }
 }
 
-// The provider that everything here uses (it lacks algorithms against quantum computers).
+// The provider used throughout the project (it lacks post-quantum algorithms).
 #[allow(deprecated)]
 fn agent(access: &S3Access) -> anyhow::Result<Agent> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -416,8 +418,8 @@ mod tests {
                 Some("https://s us-east-1"),
             ),
             ("an endpoint alone", clear, None, Some("s:9001"), Some("http://s:9001 us-east-1")),
-            ("from TLS to the clear", tls, None, Some("http://s/prod/x"), None),
-            ("to a stranger", tls, None, Some("https://t/prod/x"), None),
+            ("from TLS to plaintext", tls, None, Some("http://s/prod/x"), None),
+            ("to another host", tls, None, Some("https://t/prod/x"), None),
             ("nowhere new", clear, Some("us-east-1"), Some("s:9000"), None),
             (
                 "below a path",

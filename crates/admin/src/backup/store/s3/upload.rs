@@ -1,4 +1,4 @@
-//! A file on its way into a bucket: in one piece if it is small, else in parts.
+//! Object uploads: a single `PUT` for small files, multipart otherwise.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -12,29 +12,31 @@ use super::list;
 use super::session::{Request, Session, wait};
 use crate::backup::store::Upload;
 
-/// The least size of a part; a long file has larger ones.
+/// Minimum part size. Large files use larger parts.
 const PART_BYTES: u64 = 8 << 20;
-/// There may be 10 000 parts. So many have the same size, as some stores want it of all but the last.
+/// Number of equal-sized parts, out of the 10,000 allowed. Some stores require all parts but the
+/// last to have the same size.
 const PARTS_ALIKE: u64 = 9_000;
-/// A file that is much longer than expected goes on with larger ones, which the others take.
+/// Size factor for further parts, if a file is much larger than expected. Works only on stores that
+/// allow unequal parts.
 const LATER_PARTS: u64 = 32;
 const PART_BYTES_MAX: u64 = 128 << 20;
 
-/// When is looked whether an object is there after all: its store may still be at it.
+/// Delays between checks for the object: the store may still be assembling it.
 const LOOKS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9)];
 
-/// How large a part is, of a file that is expected to be so long.
+/// Returns the size of part `number` for a file of the expected size.
 fn part_bytes(bytes_expected: u64, number: u64) -> u64 {
     let wanted = bytes_expected.div_ceil(PARTS_ALIKE).next_multiple_of(1 << 20);
     let bytes = wanted.clamp(PART_BYTES, PART_BYTES_MAX);
     if number <= PARTS_ALIKE { bytes } else { bytes * LATER_PARTS }
 }
 
-// The largest part that stores take has 5 GiB.
+// Stores accept parts of up to 5 GiB.
 const _: () = assert!(PART_BYTES_MAX * LATER_PARTS <= 5 << 30);
 
-/// The file.
+/// An upload in progress.
 pub(super) struct S3Upload {
     session: Arc<Session>,
     key: String,
@@ -42,13 +44,13 @@ pub(super) struct S3Upload {
     bytes_expected: u64,
     bytes: u64,
     part: Vec<u8>,
-    /// Under which name the parts are known, once there is one.
+    /// The multipart upload ID, once there is a part.
     id: Option<String>,
     etags: Vec<String>,
 }
 
 impl S3Upload {
-    /// Begins a file that may become so long.
+    /// Starts an upload with an upper size estimate.
     pub(super) fn new(session: Arc<Session>, key: String, bytes_expected: u64) -> S3Upload {
         let what = format!("cannot write {key}");
         let (part, etags) = (Vec::new(), Vec::new());
@@ -63,7 +65,9 @@ impl S3Upload {
         let begin = Request { query: &[("uploads", "")], ..self.request(Method::Post) };
         let (_, text) = self.session.call(&begin)?;
         let begun = quick_xml::de::from_str::<Begun>(&text);
-        Ok(begun.with_context(|| format!("{}: the store names no upload", self.what))?.upload_id)
+        Ok(begun
+            .with_context(|| format!("{}: the store returned no upload ID", self.what))?
+            .upload_id)
     }
 
     fn room(&self) -> usize {
@@ -82,14 +86,14 @@ impl S3Upload {
         let put = Request { query: &query, body: &self.part, ..self.request(Method::Put) };
         let (head, _) = self.session.call(&put)?;
         let etag = head.headers().get("etag").and_then(|etag| etag.to_str().ok());
-        let etag = etag.with_context(|| format!("{}: the store gives no ETag", self.what))?;
+        let etag = etag.with_context(|| format!("{}: the store returned no ETag", self.what))?;
         self.etags.push(etag.to_owned());
         self.part.clear();
         Ok(())
     }
 
-    /// Makes one object of the parts. If the answer is lost, the next one is that there is no such upload:
-    /// then the object tells what became of it.
+    /// Completes the multipart upload. If the response is lost, the retry fails with "no such
+    /// upload"; the object's existence then decides the outcome.
     fn join(&self, id: &str) -> anyhow::Result<()> {
         let body = joined(&self.etags);
         let query = [("uploadId", id)];
@@ -109,7 +113,7 @@ impl S3Upload {
     }
 }
 
-/// The parts in order, as the store wants them named.
+/// Builds the `CompleteMultipartUpload` request body.
 fn joined(etags: &[String]) -> String {
     let part = |(index, etag): (usize, &String)| {
         let etag = quick_xml::escape::escape(etag.as_str());
@@ -155,7 +159,7 @@ impl Upload for S3Upload {
 impl Drop for S3Upload {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            // What remains then goes by the rules of the bucket.
+            // If the abort fails, cleanup is left to the bucket's lifecycle rules.
             let query = [("uploadId", id.as_str())];
             self.session.mention(&Request { query: &query, ..self.request(Method::Delete) });
         }

@@ -1,4 +1,4 @@
-//! Plans for surveys that are written down.
+//! Plans for fixed surveys.
 
 use super::super::survey::Stored;
 use super::*;

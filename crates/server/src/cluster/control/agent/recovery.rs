@@ -1,4 +1,4 @@
-//! What the agent does when folders were lost, restored or copied, and what it reports of discarded data.
+//! Handling of lost, restored or copied data directories, and reporting of discarded data.
 
 use std::sync::Arc;
 
@@ -14,12 +14,13 @@ use super::Agent;
 use crate::platform::clock;
 
 impl Agent {
-    /// The newest topology that this node has accepted, in this run or an earlier one.
+    /// The newest topology accepted by this or an earlier incarnation.
     fn last_topology(&self) -> Option<Arc<Topology>> {
         Some(Arc::clone(&self.accepted.borrow())).filter(|topology| topology.version > 0)
     }
 
-    /// Keeps a topology that has just been replaced, if it is of the epoch in which the node's data were written.
+    /// Saves the replaced topology for rollback files, if it has the epoch in which the node's data
+    /// was written.
     pub(super) fn keep_for_rollback(&self, previous: Arc<Topology>) {
         let Some((id, epoch)) = self.node.replication.history() else { return };
         if previous.shards.get(&id).is_some_and(|shard| shard.epoch == epoch) {
@@ -27,7 +28,7 @@ impl Agent {
         }
     }
 
-    /// Answers `SLOTWARD TOPOLOGY`.
+    /// Handles `SLOTWARD TOPOLOGY`.
     pub(super) fn describe_topology(&self, to: oneshot::Sender<Option<String>>) {
         let Some(topology) = self.last_topology() else { return drop(to.send(None)) };
         let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
@@ -44,7 +45,8 @@ impl Agent {
         });
     }
 
-    /// Answers `SLOTWARD STATUS`. Sentinels that have lost their log do not know this node, so it adds that itself.
+    /// Handles `SLOTWARD STATUS`. Sentinels that lost their log cannot report the loss, so the node
+    /// adds that flag.
     pub(super) fn describe_status(&self, to: oneshot::Sender<Option<String>>) {
         let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
@@ -59,12 +61,13 @@ impl Agent {
         });
     }
 
-    /// Whether streams are open to most of its sentinels.
+    /// Whether streams are open to a majority of sentinels.
     pub(super) fn hears_majority(&self) -> bool {
         self.streams.len() > self.sentinels.len() / 2
     }
 
-    /// What a sentinel reports of the nodes. Without a majority a silent master is never declared failed, nor replaced.
+    /// Adjusts a sentinel's health report. Without a quorum, a suspected master is never declared
+    /// failed or replaced, so it is marked as not serving.
     pub(super) fn as_seen_here(&self, health: &Arc<Health>) -> Arc<Health> {
         let mut health = Arc::clone(health);
         if !self.hears_majority() {
@@ -74,10 +77,10 @@ impl Agent {
         health
     }
 
-    /// Carries out `SLOTWARD REBUILD`, through this node's own sentinel if it has one.
+    /// Handles `SLOTWARD REBUILD`, preferring this node's embedded sentinel.
     pub(super) fn rebuild(&self, to: oneshot::Sender<Result<(), String>>) {
         let Some(topology) = self.last_topology() else {
-            return drop(to.send(Err("ERR this node knows no topology".to_owned())));
+            return drop(to.send(Err("ERR this node has no topology".to_owned())));
         };
         let settings = self.node.live.load().settings.clone();
         let own =
@@ -100,27 +103,30 @@ impl Agent {
         let is_ahead = self.machine.is_ahead(clock::boot_now());
         if !std::mem::replace(&mut self.was_ahead, is_ahead) && is_ahead {
             tracing::error!(
-                "the sentinels know less than this node: their folders were lost or restored from old copies. The node \
-                 keeps its data and ignores them. Run `slotward cluster recover`; to use the node in another cluster \
-                 instead, stop it and remove {}",
+                "the sentinels' topology is older than this node's: their directories were lost \
+                 or restored from old backups. The node keeps its data and ignores them. Run \
+                 `slotward cluster recover`; to use the node in another cluster instead, stop it \
+                 and remove {}",
                 self.topology_path.display()
             );
         }
     }
 
-    /// A sentinel keeps refusing this run because it hears another one. A run that was registered may hold writes.
+    /// Handles repeated refusals caused by another live incarnation. Exits unless this one was
+    /// registered and may therefore hold writes.
     pub(super) fn on_duplicate(&self) {
         if !self.was_registered {
             tracing::error!(
-                "another process is running as node {}: this folder is a copy of its folder. To add a node, start it \
-                 with an empty folder. Exiting",
+                "another process is running as node {}: this directory is a copy of its \
+                 directory. To add a node, start it with an empty directory. Exiting",
                 self.myself.member.node
             );
             std::process::exit(1);
         }
     }
 
-    /// The log has registered a later run of this node. The next start gets a higher number than that.
+    /// Handles the registration of a later incarnation of this node. Ensures that the next start
+    /// uses a higher one.
     pub(super) fn on_superseded(&mut self, by: Incarnation) {
         if std::mem::replace(&mut self.is_superseded, true) {
             return;
@@ -129,15 +135,15 @@ impl Agent {
             tracing::error!("cannot write the node's state: {error}");
         }
         tracing::error!(
-            "the sentinels know a later run of this node: a copy of its folder was started, or the clock was set back. \
-             Stop the copy, if there is one, and start this node again"
+            "a later incarnation of this node is registered: a copy of its directory was started, \
+             or the clock was set back. Stop the copy, if there is one, and start this node again"
         );
         if !self.was_registered {
             std::process::exit(1);
         }
     }
 
-    /// Applies the retention of rollback files, and adds new ones to the cluster's history.
+    /// Prunes old rollback files, and reports new ones to the cluster history.
     pub(super) fn tend_rollbacks(&self) {
         let node = Arc::clone(&self.node);
         if node.rollbacks.count() > 0 {
