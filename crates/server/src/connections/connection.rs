@@ -250,7 +250,7 @@ async fn receive(
     let Some((read, lent)) = received else { return Ok(Received::Mail) };
     worker.stats.bytes_in.add(read as u64);
     worker.stats.reads.add(1);
-    conn.client.traffic[0].add(read as u64);
+    conn.client.bytes_in.add(read as u64);
     Ok(if read > 0 { Received::Bytes(lent) } else { Received::End })
 }
 

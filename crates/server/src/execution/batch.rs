@@ -87,7 +87,7 @@ impl<'b> Batch<'b> {
             if self.worker.node.search.pressure().is_high() {
                 Box::pin(self.worker.node.search.pressure().relief()).await;
             }
-            self.conn.client.traffic[2].add(self.scratch.group.len() as u64);
+            self.conn.client.commands.add(self.scratch.group.len() as u64);
             if let Some(index) = ended_after {
                 // Do not execute anything after a command that blocked or ended the connection.
                 let end = self.scratch.group[index].end();

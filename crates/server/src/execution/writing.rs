@@ -122,7 +122,7 @@ pub(crate) async fn write(
         Err(_) => return Err(End::Closed),
     };
     stats.bytes_out.add(written as u64);
-    conn.client.traffic[1].add(written as u64);
+    conn.client.bytes_out.add(written as u64);
     match written < replies.len() {
         true => output_buffer::keep(worker, stream, conn, &replies[written..], made_in),
         false => Ok(()),

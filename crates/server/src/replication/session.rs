@@ -774,7 +774,7 @@ impl Session {
     }
 
     fn on_written(&self, bytes: usize) {
-        self.detached.client.traffic[1].add(bytes as u64);
+        self.detached.client.bytes_out.add(bytes as u64);
         self.node.stats.rare.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -785,7 +785,7 @@ impl Session {
             match self.detached.stream.try_read(&mut chunk) {
                 Ok(0) => return Err(Ended::Closed),
                 Ok(read) => {
-                    self.detached.client.traffic[0].add(read as u64);
+                    self.detached.client.bytes_in.add(read as u64);
                     self.input.buffer.extend_from_slice(&chunk[..read]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,

@@ -98,7 +98,7 @@ impl Wire {
             Ok(read) => {
                 self.received.extend_from_slice(&self.chunk[..read]);
                 let ShownClient { node, client } = &self.client;
-                client.traffic[0].add(read as u64);
+                client.bytes_in.add(read as u64);
                 node.stats.rare.replication_in.fetch_add(read as u64, Ordering::Relaxed);
                 Ok(true)
             }

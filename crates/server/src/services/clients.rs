@@ -128,8 +128,9 @@ pub(crate) struct Client {
     /// Monotonic time at which pending output first exceeded the soft limit; 0 if it is within the
     /// limit.
     pub(crate) over_since: AtomicU64,
-    /// Bytes received, bytes sent, commands executed.
-    pub(crate) traffic: [Counter; 3],
+    pub(crate) bytes_in: Counter,
+    pub(crate) bytes_out: Counter,
+    pub(crate) commands: Counter,
     /// Reply bytes not yet written to the socket.
     pub(crate) output_bytes: AtomicU64,
     /// Bytes of queued push messages.
@@ -229,7 +230,9 @@ impl Client {
             kept_bytes: AtomicU64::new(0),
             noted_bytes: AtomicU64::new(0),
             over_since: AtomicU64::new(0),
-            traffic: Default::default(),
+            bytes_in: Counter::default(),
+            bytes_out: Counter::default(),
+            commands: Counter::default(),
             output_bytes: AtomicU64::new(0),
             mail_bytes: AtomicU64::new(0),
             subscriptions: Default::default(),
@@ -439,7 +442,8 @@ impl Client {
         let input = self.input_bytes.load(Ordering::Relaxed);
         let output =
             self.output_bytes.load(Ordering::Relaxed) + self.mail_bytes.load(Ordering::Relaxed);
-        let [received, sent, commands] = std::array::from_fn(|at| self.traffic[at].get());
+        let [received, sent, commands] =
+            [&self.bytes_in, &self.bytes_out, &self.commands].map(Counter::get);
         let [channels, patterns, shard_channels] =
             std::array::from_fn(|at| self.subscriptions[at].load(Ordering::Relaxed));
         format!(
