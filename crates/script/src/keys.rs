@@ -391,7 +391,7 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
         *at += 2;
         if long_text(code, at)?.is_none() {
             let rest = &code[*at..];
-            *at += rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
+            *at += rest.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(rest.len());
         }
     }
     let Some(first) = code.get(*at) else { return Some(None) };
@@ -472,6 +472,7 @@ mod tests {
     fn only_what_is_sure_is_said_to_keep_to_its_keys() {
         for (want, why, code) in [
             (true, "the shortest", "return redis.call('GET', KEYS[1])"),
+            (false, "a CR ends a comment", "--\rreturn redis.call('GET', 'other')"),
             (true, "no command", "return {KEYS[1], ARGV[1]}"),
             (true, "a computed index", "for i = 1, #KEYS do redis.call('del', KEYS[i]) end"),
             (true, "a loop", "for _, k in ipairs(KEYS) do redis.call('get', k) end"),

@@ -434,8 +434,9 @@ fn survey(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     while at < elements.len() {
         let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
         let here = match codec::read_bare(elements, at).0 {
-            Item::Bytes(text) => text.len(),
-            Item::Int(_) => 0,
+            // The fixed-width copy assumes the shortest header.
+            Item::Bytes(text) if end - at == codec::encoded_len_of_text(text.len()) => text.len(),
+            _ => 0,
         };
         width = Some(if width.is_none_or(|width| width == here) { here } else { 0 });
         (at, count) = (end, count + 1);

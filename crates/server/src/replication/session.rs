@@ -787,6 +787,9 @@ impl Session {
                 Ok(read) => {
                     self.detached.client.bytes_in.add(read as u64);
                     self.input.buffer.extend_from_slice(&chunk[..read]);
+                    if self.input.buffer.len() > INPUT_BYTES_MAX {
+                        self.understand()?;
+                    }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error.into()),

@@ -324,6 +324,10 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
     let (mut live_found, mut deleted_found, mut last) = (0, 0, None);
     while at < end {
         let (flags, next) = number(at)?;
+        // `remove` rewrites the flags in place.
+        if next != at + 1 {
+            return Err(InvalidPack);
+        }
         let (ms, next) = number(next)?;
         let (seq, next) = number(next)?;
         let ms = first.ms.checked_add(ms.cast_unsigned());
