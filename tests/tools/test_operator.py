@@ -210,3 +210,10 @@ def test_status_says_what_is_wrong(small):
     nodes = {member["address"]: member for shard in report["shards"] for member in shard["members"]}
     assert nodes[through]["keys"] == 1 and nodes[through]["memory_limit_bytes"] == 1 << 30
     assert "WRONGPASS" in nodes[replica.address]["link_error"]
+
+
+def test_a_dry_run_of_remove_does_not_reset_a_node_outside_the_cluster(start_node):
+    member, other = (start_node("--cluster-enabled", "yes") for _ in range(2))
+    member.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    assert run_binary("cluster", "remove", other.address, "--cluster", member.address, "--dry-run")[0] == 0
+    assert "cmdstat_cluster|reset" not in other.info("commandstats")

@@ -157,6 +157,21 @@ fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<O
     Ok(None)
 }
 
+/// Whether a local process holds a TCP socket that is bound to this port.
+fn has_port(pid: u32, port: u16) -> std::io::Result<bool> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    let open: Vec<PathBuf> = descriptors.filter_map(|fd| fs::read_link(fd.path()).ok()).collect();
+    let tables = ["tcp", "tcp6"]
+        .map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
+    Ok(tables.concat().lines().any(|line| {
+        let mut columns = line.split_whitespace();
+        columns.nth(1).is_some_and(|local| local.ends_with(&format!(":{port:04X}")))
+            && columns
+                .nth(7)
+                .is_some_and(|inode| open.contains(&format!("socket:[{inode}]").into()))
+    }))
+}
+
 impl Local {
     fn find(address: &str, access: &Access) -> anyhow::Result<Local> {
         let mut client = access.connect_for(address, Duration::from_secs(2))?;
@@ -165,12 +180,9 @@ impl Local {
         let pid: u32 = field("process_id").context("no process_id in INFO")?.parse()?;
         let at = PathBuf::from(format!("/proc/{pid}"));
         let arguments = split_zero(&fs::read(at.join("cmdline"))?);
-        // The PID may come from another machine. Require the port on the command line, or a
-        // configuration file.
-        let port = host_port::port(address).unwrap_or("");
-        let names_port = arguments.iter().any(|word| word.as_bytes() == port.as_bytes());
-        let file = field("config_file").unwrap_or_default();
-        ensure!(names_port || !file.is_empty(), "process {pid} does not serve at this address");
+        // The PID may be from another host or container, and belong to an unrelated process here.
+        let port = host_port::parse(address).map_or(0, |(_, port)| port);
+        ensure!(has_port(pid, port)?, "process {pid} does not serve at this address");
         let pairs = split_zero(&fs::read(at.join("environ"))?);
         let environment = pairs.iter().filter_map(|pair| {
             let at = pair.as_bytes().iter().position(|byte| *byte == b'=')?;
@@ -292,6 +304,17 @@ fn split_zero(bytes: &[u8]) -> Vec<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_process_with_the_port_is_a_target() {
+        let mut other = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let found = [std::process::id(), other.id()].map(|pid| has_port(pid, port).ok());
+        other.kill().unwrap();
+        other.wait().unwrap();
+        assert_eq!(found, [Some(true), Some(false)]);
+    }
 
     #[test]
     fn a_hook_is_told_the_action_and_the_node() {

@@ -398,7 +398,9 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     let lines = access.nodes()?;
     if is_gone(&lines, node) {
         // An earlier run may have ended before resetting the node itself.
-        conduct::reset_if_alone(access, node);
+        if !common.dry_run {
+            conduct::reset_if_alone(access, node);
+        }
         if !common.json {
             say(&format!("{node} is not in the cluster."))?;
         }
